@@ -12,7 +12,7 @@ from tests.api.teams import colliding_name
 from tests.support.api import TASK, Api, problem
 from tests.support.node_and_worker import MINUTE, Asked, World
 from tocsin.config.settings import Settings
-from tocsin.ids import parse_run_id
+from tocsin.ids import parse_job_id, parse_run_id
 from tocsin.model.access import Role
 from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.policy import WaitingRun
@@ -25,6 +25,7 @@ from tocsin.store.triggers import partitions
 from tocsin_api.app import create_app
 from tocsin_api.auth.tokens import _cache
 
+_MOVE_TRIGGER = "UPDATE triggers SET fire_at = fire_at + %s WHERE job_id = %s"
 AHEAD = 2035  # a year whose clock changes are in the future
 
 
@@ -142,10 +143,15 @@ def _cancelled(world: World) -> Asked:
 
 @situation("overlap", "had not ended, and the job skips")
 def _skipped(world: World) -> Asked:
-    job, times = world.often(2, concurrency="skip")
+    job, (at,) = world.often(1, concurrency="skip")
+    world.db.execute(_MOVE_TRIGGER, (timedelta(days=1), parse_job_id(job)))
+    earlier = job, at - MINUTE
+    world.api.http.post(f"/jobs/{job}/runs", json={"nominalTime": earlier[1].isoformat()})
     world.fire()
-    world.db.execute("UPDATE runs SET started_at = scheduled_at WHERE scheduled_at = %s", (times[0],))
-    return job, times[1]
+    world.set_run(world.work(earlier), "origin = 'schedule', started_at = scheduled_at")
+    world.db.execute(_MOVE_TRIGGER, (-timedelta(days=1), parse_job_id(job)))
+    world.fire()
+    return job, at
 
 
 @situation("overlap", "earlier runs have not ended")

@@ -100,8 +100,14 @@ AT = {"name": "once", "schedule": {"at": datetime.fromisoformat("2099-01-01T00:0
         (lambda client: client.start_workflows([{"workflow": pay.function}]), "pay is not a workflow"),
         (lambda client: client.job(client.job("nightly")), "name or the ID of a job, not a Job object"),
         (lambda client: client.apply({"name": "a", "task": TASK}), "takes a list of documents"),
-        (lambda client: client.create_job(AT), r"schedule\['at'\] is a datetime.*2099-01-01T00:00:00"),
-        (lambda client: client.apply([AT]), r"\['schedule'\]\['at'\] is a datetime"),
+        (
+            lambda client: client.create_job(AT | {"labels": AT["schedule"]}),
+            r"labels\['at'\] is a datetime.*2099-01-01T00:00:00",
+        ),
+        (
+            lambda client: client.apply([AT | {"labels": AT["schedule"]}]),
+            r"\['labels'\]\['at'\] is a datetime",
+        ),
     ],
 )
 def test_argument_of_the_wrong_type_is_named(client: Client, call, message: str) -> None:

@@ -35,8 +35,7 @@ def test_catch_up_decides_when_the_worker_returns(
             for mode in ("none", "latest")
         ]
         platform.wait(lambda: all(len(platform.runs(job)) >= OUTAGE_RUNS for job in jobs))
-        for job in jobs:
-            platform.client.post(f"/jobs/{job}/pause", json={}).raise_for_status()
+        platform.unschedule(*jobs)
 
         if kind == "command":
             platform.process("worker", "--commands", TOCSIN_POOLS="db-1")
