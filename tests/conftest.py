@@ -251,6 +251,24 @@ def database_url(new_database: Callable[..., str]) -> str:
     return new_database()
 
 
+@pytest.fixture(scope="session")
+def aged_template(databases: Databases, template_database: str) -> str:
+    """Return the name of a template with the days of `tests.support.aged`."""
+    from tests.support import aged
+
+    name = databases.create(template=template_database)
+    aged.add_days(databases.server.url_of(name))
+    return name
+
+
+@pytest.fixture
+def aged_database_url(databases: Databases, aged_template: str) -> Iterator[str]:
+    """Provide a database with 400 empty past days; see `tests.support.aged`."""
+    name = databases.create(template=aged_template)
+    yield databases.server.url_of(name)
+    databases.drop(name)
+
+
 @pytest.fixture
 def shard_urls(new_database: Callable[..., str]) -> list[str]:
     """Create two migrated databases, for partitions 0-511 and 512-1023."""

@@ -17,7 +17,7 @@ from beatshard.services.periodic_service import PeriodicService
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
-from tocsin.store.schema import days, old_rows
+from tocsin.store.schema import days, live_runs, old_rows
 from tocsin.store.shards import Shard, connect
 from tocsin.store.shards.connections import connect_direct
 
@@ -53,6 +53,7 @@ class Retention(PeriodicService):
         """Do each step, unless it has succeeded within this many seconds. A failing step stops no other."""
         steps: dict[str, Callable[[Shard], None]] = {
             shard.name: self._create_days,
+            f"{shard.name}/live_runs": self._move_horizon,
             f"{shard.name}/last_outcomes": self._keep_outcomes,
             f"{shard.name}/runs": self._drop_days,
             **{f"{shard.name}/{name}": partial(self._purge, name) for name in old_rows.RULES},
@@ -90,6 +91,10 @@ class Retention(PeriodicService):
         with connect(shard.url) as conn:
             if created := days.make_ahead(conn, back=1, ahead=self._settings.days_ahead):
                 log.info("days_maintained made=%d dropped=0", len(created))
+
+    def _move_horizon(self, shard: Shard) -> None:
+        with connect(shard.url, is_long_work=True) as conn:
+            live_runs.maintain(conn)
 
     def _keep_outcomes(self, shard: Shard) -> None:
         """Copy runs of upstream jobs at half their retention, so that an outage of another shard loses none."""

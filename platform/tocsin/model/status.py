@@ -72,6 +72,14 @@ class Reason(StrEnum):
     INTERNAL = "internal"  # an internal error of tocsin
 
 
+class Suspension(StrEnum):
+    """Cause for which no worker executes the current attempt of a live run."""
+
+    CALLBACK = "callback"  # the run is `running`, and its target reports the result
+    PAUSE = "pause"  # a worker has returned the activity or child, because its workflow is paused
+    DEPLOYMENT = "deployment"  # the activity's worker was stopped, and another one resumes the attempt
+
+
 # Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
 REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
 

@@ -41,10 +41,21 @@ _ATTACHED = """
 SELECT inhparent::regclass::text, inhrelid::regclass::text, inhdetachpending FROM pg_inherits
 WHERE inhparent::regclass::text = ANY(%s)
 """
+# Reads the catalog with the statement's snapshot; a session's cache of names may be older than an advisory lock.
+_ATTACHED_BY_NAME = """
+SELECT c.relname FROM pg_class c WHERE c.relname = ANY(%s::name[]) AND c.relispartition
+  AND c.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'runs'::regclass)
+"""
 _NOW = """
 SELECT now, (SELECT count(*) FROM unnest(%s::text[]) AS name JOIN pg_inherits
              ON inhrelid = to_regclass(name || to_char(now AT TIME ZONE 'UTC', '"_"YYYYMMDD')))
 FROM clock_timestamp() AS now
+"""
+# Cost: does not depend on the other days.
+_COMPLETE = """
+SELECT day FROM unnest(%s::date[]) AS day WHERE NOT EXISTS (
+    SELECT FROM unnest(%s::text[]) AS name WHERE NOT EXISTS (
+        SELECT FROM pg_inherits WHERE inhrelid = to_regclass(name || to_char(day, '"_"YYYYMMDD')) OFFSET 0))
 """
 _FOREIGN_OWNER = """
 SELECT current_user::text, pg_get_userbyid(relowner)::text FROM pg_class
@@ -66,7 +77,8 @@ def day_of(instant: datetime) -> date:
     return instant.astimezone(UTC).date()
 
 
-def _name(table: str, day: date) -> str:
+def name_of(table: str, day: date) -> str:
+    """Return the name of a table's partition."""
     return f"{table}_{day:%Y%m%d}"
 
 
@@ -76,7 +88,7 @@ def _day_in(name: str) -> date:
 
 def _create(connection: Connection, table: str, day: date) -> None:
     """Create one partition. ATTACH adds the indexes of the parent; the table is empty, so that takes no time."""
-    name = _name(table, day)
+    name = name_of(table, day)
     storage = f" WITH (fillfactor = {_FILLFACTOR[table]})" if table in _FILLFACTOR else ""
     connection.execute(f"CREATE TABLE {name} (LIKE {table} INCLUDING ALL EXCLUDING INDEXES){storage}")
     bounds = f"FROM ('{day} 00:00+00') TO ('{day + timedelta(days=1)} 00:00+00')"
@@ -86,20 +98,33 @@ def _create(connection: Connection, table: str, day: date) -> None:
 def ensure(connection: Connection, days: Iterable[date]) -> list[date]:
     """Create missing partitions of these days; return the days that were new.
 
-    Runs in the caller's transaction, if there is one. A concurrent process waits, and finds them created.
+    Runs in the caller's transaction, if there is one; otherwise each day is committed, which releases its locks. A
+    concurrent process waits, and finds them created.
     """
-    days = set(days)
-    if days <= existing(connection):
-        return []
+    return [day for day in _missing(connection, days) if _create_day(connection, day)]
+
+
+def _missing(connection: Connection, days: Iterable[date]) -> list[date]:
+    requested = set(days)
+    return sorted(
+        requested - {day for (day,) in connection.execute(_COMPLETE, (list(requested), list(DAILY)))}
+    )
+
+
+def _create_day(connection: Connection, day: date) -> bool:
     with connection.transaction():
         connection.execute(_LOCK_SQL)
-        missing_days = sorted(days - existing(connection))
-        attached = _attached(connection)
-        for day in missing_days:
-            for table in DAILY:
-                if table not in attached.get(day, ()):
-                    _create(connection, table, day)
-    return missing_days
+        names = [name_of(table, day) for table in DAILY]
+        attached = {name for (name,) in connection.execute(_ATTACHED_BY_NAME, (names,))}
+        for table, name in zip(DAILY, names, strict=True):
+            if name not in attached:
+                _create(connection, table, day)
+    return len(attached) < len(DAILY)
+
+
+def of_runs(connection: Connection) -> set[date]:
+    """Return the days that have a partition of `runs`."""
+    return {day for day, tables in _attached(connection).items() if "runs" in tables}
 
 
 def existing(connection: Connection) -> set[date]:
@@ -136,7 +161,7 @@ def missing_days(connection: Connection, ahead: int) -> list[date]:
     There are none as long as maintenance creates `ahead` days after today at least once a day.
     """
     now = today(connection)
-    return sorted({now + timedelta(days=n) for n in range(ahead)} - existing(connection))
+    return _missing(connection, (now + timedelta(days=n) for n in range(ahead)))
 
 
 def foreign_owner(connection: Connection) -> tuple[str, str] | None:
@@ -162,7 +187,7 @@ def empty_outputs_before(connection: Connection, oldest: date) -> list[date]:
     """
     emptied = set()
     for day in sorted(d for d in existing(connection) if d < oldest):
-        tables = [_name(table, day) for table in ("run_outputs", "run_logs")]
+        tables = [name_of(table, day) for table in ("run_outputs", "run_logs")]
         if connection.execute(f"SELECT FROM {tables[0]} UNION ALL SELECT FROM {tables[1]} LIMIT 1").rowcount:
             for group in _groups(connection, tables):
                 with _without_moves(connection) as is_allowed:
@@ -198,13 +223,13 @@ def _expire(connection: Connection, day: date, tables: Sequence[str], oldest: da
                 _drop_tables(connection, day, group)
                 remaining -= set(group)
             else:
-                _thin(kept, [_name(table, day) for table in group])
+                _thin(kept, [name_of(table, day) for table in group])
     return not remaining
 
 
 def _drop_tables(connection: Connection, day: date, tables: Sequence[str]) -> None:
     for table in reversed(tables):
-        name = _name(table, day)
+        name = name_of(table, day)
         if not _is_pooled(connection):
             with _lock_timeout(connection, _DETACH_WAIT):
                 _mark_expired(connection, name)

@@ -32,11 +32,10 @@ _PARENT = "coalesce(own -> 'of', own -> 'parent') AS parent"
 _RUN = f"{_KEY}, task_kind = 'workflow' AS is_workflow"
 # Activities and children have the microseconds after their workflow's time, which may be in the next day.
 _NEARBY = "scheduled_at >= {start} - interval '1 hour' AND scheduled_at < {end} + interval '1 hour'"
-# Index: runs_pending, runs_queued, runs_leased, runs_late.
-_IN_RETENTION = (
-    "(lower(status) IN ('scheduled', 'waiting') OR status = 'queued' OR status = 'running'"
-    f" OR finished_at >= {{oldest}} AND {LATE_SQL})"
-)
+# Index: runs_pending, runs_queued, runs_leased.
+IS_LIVE_SQL = "(lower(status) IN ('scheduled', 'waiting') OR status = 'queued' OR status = 'running')"
+# Index: runs_late.
+_IN_RETENTION = f"({IS_LIVE_SQL} OR finished_at >= {{oldest}} AND {LATE_SQL})"
 # Index: runs_unusual. A reset reads the outputs of the activities.
 _RESETTABLE = "status IN ('failed', 'cancelled') AND task_kind = 'workflow'"
 _EVENTS = f"workflow_events WHERE ({_KEY}) = (f.partition_id, f.job_id, f.scheduled_at)"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from threading import Event
+from typing import Any
 
 import psycopg
 import psycopg.errors as pg
@@ -24,7 +25,7 @@ from sqlalchemy.pool import NullPool
 
 from tocsin.errors import TocsinError
 from tocsin.ids import PARTITIONS
-from tocsin.store.schema import days
+from tocsin.store.schema import days, live_runs
 from tocsin.store.schema.revisions import current as current
 from tocsin.store.schema.revisions import head as head
 from tocsin.store.shards import Shard, connections
@@ -119,6 +120,15 @@ def _session(url: str, *, declared_direct: bool) -> Iterator[Connection]:
             yield connection
 
 
+@contextmanager
+def _autocommit(conn: psycopg.Connection[Any]) -> Iterator[psycopg.Connection[Any]]:
+    conn.autocommit = True
+    try:
+        yield conn
+    finally:
+        conn.autocommit = False
+
+
 def _missing_schema(connection: Connection) -> str | None:
     """Return the schema of TOCSIN_DATABASE_SCHEMA if it does not exist yet."""
     conn = driver(connection)
@@ -172,8 +182,10 @@ def upgrade(
             if not is_newer(present):
                 command.upgrade(config(connection), "head")
             connection.execute(_PARTITIONS, {"wanted": partition_ids})
-            days.make_ahead(driver(connection), back=days_back, ahead=days_ahead)
             connection.commit()
+            with _autocommit(driver(connection)) as conn:
+                days.make_ahead(conn, back=days_back, ahead=days_ahead)
+                live_runs.maintain(conn)
 
         _lock_upgrade(connection)
         try:

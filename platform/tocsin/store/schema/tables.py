@@ -16,6 +16,7 @@ from sqlalchemy import (
     JSON,
     BigInteger,
     Boolean,
+    CheckConstraint,
     Column,
     Date,
     DateTime,
@@ -27,11 +28,14 @@ from sqlalchemy import (
     SmallInteger,
     Table,
     Text,
+    column,
+    table,
     text,
 )
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, UUID
 
 from tocsin.store.schema.kept_runs import LATE_SQL
+from tocsin.store.schema.live_runs import COLUMNS as LIVE_COLUMNS
 from tocsin.store.schema.old_rows import ONE_OFF_SQL
 
 metadata = MetaData()
@@ -164,7 +168,8 @@ runs = Table(
     Column("attempt_started_at", Instant),
     Column("deadline_at", Instant),  # end of the attempt's timeout
     Column("finished_at", Instant),
-    Column("lease_owner", Text),  # worker of the attempt; NULL while it awaits a callback
+    # Worker of the attempt. A callback adds a prefix for 0.3.0; see `transitions/previous_release.py`.
+    Column("lease_owner", Text),
     Column("lease_token", UUID(as_uuid=True)),  # new for each claim; a result must match it
     Column("lease_expires_at", Instant),
     Column("http_status", SmallInteger),
@@ -201,7 +206,17 @@ runs = Table(
     Column("release", Text),  # whose workers get this workflow or activity; NULL: any worker of its pool
     Column("is_pinned", Boolean),  # a worker of that release has accepted the workflow; NULL: no
     Column("start_key", Text),  # hash of the request that has started this workflow; see `workflows/identity`
+    Column(
+        "suspension", Text
+    ),  # a Suspension: why no worker executes the current attempt; NULL once it has ended
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
+    CheckConstraint(
+        f"CASE WHEN finished_at IS NULL THEN {LIVE_SQL}"
+        " ELSE status IN ('succeeded', 'failed', 'cancelled', 'skipped') END",
+        name="runs_status",
+    ),
+    CheckConstraint("(lease_token IS NOT NULL) = (status = 'running')", name="runs_lease"),
+    CheckConstraint("suspension IN ('callback', 'pause', 'deployment')", name="runs_suspension"),
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
     Index("runs_limited", "partition_id", "job_id", postgresql_where=text(f"limited AND {LIVE_SQL}")),
@@ -233,6 +248,24 @@ runs = Table(
     comment="One row for each scheduled time, manual start, workflow and activity, with its current attempt",
     postgresql_partition_by=_BY_DAY,
 )
+
+old_live_runs = Table(
+    "old_live_runs",
+    metadata,
+    *(Column(name, runs.c[name].type) for name in LIVE_COLUMNS),
+    PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
+    # These serve the statements that read the view `live_runs`, like the indexes of `runs` with the same suffixes.
+    Index("old_live_runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
+    Index("old_live_runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
+    Index("old_live_runs_limited", "partition_id", "job_id", postgresql_where=text("limited")),
+    Index("old_live_runs_times", "scheduled_at", "job_id"),
+    Index(
+        "old_live_runs_workflows", text(WORKFLOW_STATE_SQL), "created_at", "job_id", "scheduled_at",
+        postgresql_where=text(f"{WORKFLOW_STATE_SQL} IS NOT NULL"),
+    ),
+    comment="Copies of the live runs of old days, which triggers write; see `store/schema/live_runs.py`",
+)  # fmt: skip
+live_runs = table("live_runs", *(column(name, runs.c[name].type) for name in LIVE_COLUMNS))  # a view
 
 attempts = Table(
     "attempts",

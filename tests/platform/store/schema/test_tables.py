@@ -47,6 +47,7 @@ def test_every_table_moves_with_its_partition_or_is_tied_to_a_database() -> None
         "maintenance_windows",
         "delayed_stamp_revocations",
         "specs",
+        "old_live_runs",  # the triggers of `runs` write it in each shard
     )
     places = [*(table.name for table in moves.FENCED), *first_shard.TABLES, *of_each_shard]
     assert sorted(places) == sorted(tables.metadata.tables)
@@ -60,6 +61,9 @@ def test_every_table_has_a_retention_or_a_reason_for_none() -> None:
 def test_migrations_give_the_tables_of_the_metadata(database_url: str) -> None:
     names = set(tables.metadata.tables)
     with engine_for(database_url).connect() as connection:
+        unchecked = "SELECT conname FROM pg_constraint WHERE conrelid = 'runs'::regclass AND NOT convalidated"
+        for (name,) in connection.exec_driver_sql(unchecked).fetchall():  # Alembic cannot read NOT VALID
+            connection.exec_driver_sql(f"ALTER TABLE runs VALIDATE CONSTRAINT {name}")
         context = MigrationContext.configure(
             connection, opts={"include_name": lambda name, kind, _: kind != "table" or name in names}
         )
