@@ -42,6 +42,14 @@ SELECT indexrelid::regclass::text, pg_get_indexdef(indexrelid, 0, true) FROM pg_
 WHERE indrelid = %s::regclass AND NOT indisprimary ORDER BY indexrelid::regclass::text COLLATE "C"
 """
 _TRIGGERS = "SELECT pg_get_triggerdef(oid, true) FROM pg_trigger WHERE tgrelid = %s::regclass ORDER BY tgname"
+_VIEW = """\
+CREATE VIEW live_runs AS
+SELECT <the columns of old_live_runs> FROM runs WHERE scheduled_at >= live_horizon() AND finished_at IS NULL
+UNION ALL SELECT * FROM old_live_runs WHERE scheduled_at < live_horizon();"""
+_CHECKS = """
+SELECT 'ALTER TABLE ' || conrelid::regclass || ' ADD CONSTRAINT ' || conname || ' ' || pg_get_constraintdef(oid, true)
+FROM pg_constraint WHERE conrelid = %s::regclass AND contype = 'c' ORDER BY conname
+"""
 _FUNCTIONS = """
 SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'public'::regnamespace
 AND NOT EXISTS (SELECT FROM pg_depend WHERE objid = pg_proc.oid AND deptype = 'e') ORDER BY proname
@@ -114,8 +122,11 @@ def _lines(conn: psycopg.Connection[Any]) -> Iterator[str]:
             used_by = f"For {'; '.join(users[index])}." if users[index] else ""
             yield from _wrapped(f"{comments.get((name, index), '')} {used_by}".strip())
             yield re.sub(r"::text\b(?!\[)| ONLY| USING btree", "", " ".join(definition.split())) + ";"
-        yield from (f"{definition};" for (definition,) in conn.execute(_TRIGGERS, [name]))
+        for (definition,) in (*conn.execute(_CHECKS, [name]), *conn.execute(_TRIGGERS, [name])):
+            yield re.sub(r"::text\b(?!\[)", "", " ".join(definition.split())) + ";"
+    yield from ("", *_wrapped("Runs that have not ended; see `store/schema/live_runs.py`."), _VIEW)
     for (definition,) in conn.execute(_FUNCTIONS):
+        definition = re.sub(r"RETURN '[\d-]+ UTC'", "RETURN '<yesterday> UTC'", definition)
         yield from ("", f"{definition.strip().replace('OR REPLACE FUNCTION public.', 'FUNCTION ')};")
 
 

@@ -43,6 +43,7 @@ from beatshard.services.permits import PermitGranter
 from beatshard.services.retention import Retention
 from beatshard.services.service_levels import ServiceLevels
 from beatshard.services.stalls import StallReporter
+from beatshard.services.sweeper import Sweeper
 from beatshard.services.trigger_listener import TriggerListener
 from tocsin.clock import monotonic
 from tocsin.config.coordinator_address import parse_auth
@@ -141,6 +142,7 @@ class Node:
         self._delayed_sender = Sender(*delayed, self.publisher)
         self.services: list[PeriodicService] = [
             Retention(self.loops, settings),
+            Sweeper(self.loops, settings),
             granter,
             ServiceLevels(self.loops, settings),
             Notifier(self.loops, settings),

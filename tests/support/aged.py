@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from tocsin.store.schema import days
-from tocsin.store.schema.day_ranges import MAX_DAYS
 from tocsin.store.shards import connect
+from tocsin.store.shards.day_ranges import MAX_DAYS
 
 AGE = 400  # days
 # Of one table: the newest days, those of a scan with their neighbours, and a group of keys.

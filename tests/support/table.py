@@ -13,6 +13,7 @@ import psycopg
 from tests.support.databases import scalar
 from tests.support.patience import PATIENCE, eventually
 from tests.support.receiver import Receiver
+from tests.support.run_states import STATE_COLUMNS, state_values
 from tocsin.clock import from_micros, to_micros
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, new_job_id, partition_of
@@ -53,10 +54,10 @@ class Table:
         at = self.now() - timedelta(seconds=back)
         key = RunKey(job_id, to_micros(at))
         self.conn.execute(
-            "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier,"
-            " task_kind, limited, fired_at) SELECT partition_id, job_id, %s, %s, 'schedule', %s, version, tier,"
+            f"INSERT INTO runs (partition_id, job_id, scheduled_at, {STATE_COLUMNS}, origin, attempt, job_version, tier,"
+            f" task_kind, limited, fired_at) SELECT partition_id, job_id, %s, {state_values(status)}, 'schedule', %s, version, tier,"
             " task_kind, overlap <> 'allow', clock_timestamp() FROM jobs WHERE partition_id = %s AND job_id = %s",
-            (from_micros(key.scheduled_us), status, attempt, key.partition, job_id),
+            (from_micros(key.scheduled_us), attempt, key.partition, job_id),
         )
         return key
 

@@ -20,6 +20,7 @@ from tocsin.store.jobs.idempotency import Key, StoredResponse, stored_responses
 from tocsin.store.runs import reading
 from tocsin.store.shards import Shard
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.shard_connection import STATEMENT_SECONDS, Batches, ShardConnection
 from tocsin.store.workflows import messages, streams, waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
@@ -31,6 +32,13 @@ MAX_WAITING = 2000  # requests of one type
 READ_SECONDS = 2.0
 REST_SECONDS = 1.0  # after a failure
 STALL_SECONDS = 1.0  # of a statement, after which further requests do not wait for it
+# The run of an item, for the statements that read tables with days.
+_RUN_OF: dict[object, Callable[[Any], RunKey]] = {
+    writes.Message: lambda message: message.run,
+    reading.get_all: lambda key: key,
+    messages.complete_replies: lambda item: item[0].key,
+    streams.read_all: lambda position: position.key,
+}
 
 
 class ShardBatches:
@@ -41,10 +49,11 @@ class ShardBatches:
         self._writer = ShardConnection(shard.dsn, shard.name, settings=writes.SETTINGS, role="api")
         self._reader = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS, role="api")
         self._batches: dict[object, Batches[Any, Any]] = {
-            kind: Batches(self._commit, BATCH) for kind in (writes.Creation, writes.Binding, writes.Message)
+            kind: Batches(self._commit, BATCH, _RUN_OF.get(kind))
+            for kind in (writes.Creation, writes.Binding, writes.Message)
         }
         for read in (reading.get_all, messages.complete_replies, streams.read_all, stored_responses):
-            self._batches[read] = Batches(partial(self._read_all, read), BATCH)
+            self._batches[read] = Batches(partial(self._read_all, read), BATCH, _RUN_OF.get(read))
         self._rests_until = 0.0
         self._began: list[float] = []  # of the statements in progress
 
@@ -71,7 +80,12 @@ class ShardBatches:
 
     async def poll(self, awaited: Sequence[AwaitedEvent]) -> Sequence[AwaitedEvent] | None:
         """Return those of the events that have happened."""
-        return await self._query(waiting.ready, awaited)
+        ready: list[AwaitedEvent] = []
+        for group in groups(awaited, lambda event: event.key):
+            if (events := await self._query(waiting.ready, group)) is None:
+                return None
+            ready += events
+        return ready
 
     async def close(self) -> None:
         """Close the connections."""

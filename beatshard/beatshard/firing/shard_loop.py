@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -29,10 +31,11 @@ from beatshard.publishing.publisher import Publisher
 from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
-from tocsin.ids import format_job_id
+from tocsin.ids import RunKey, format_job_id
 from tocsin.store.attempts import reaping
 from tocsin.store.shards import Shard, connect, partition_locations, snapshots
 from tocsin.store.shards.connections import CUSTOM_PLANS
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.triggers import broken, firing
 from tocsin.store.triggers.plans import PlanCache
 from tocsin.telemetry.liveness import WatchedThread, note_progress
@@ -49,7 +52,7 @@ _RETRY_NOT_DUE = 0.002  # seconds before another try of a trigger that is not du
 _WATERMARK_INTERVAL = 3.0  # seconds
 _MAX_PAUSE = 5.0  # seconds between two attempts to reach the database
 STUCK = 15.0  # seconds without the end of a round, which normally takes a tenth of a second
-_SWEEP_INTERVAL = 30.0  # seconds between two sweeps for stuck runs
+_BROKEN_INTERVAL = 30.0  # seconds between two checks for schedules that cannot be read
 _LOCATION_INTERVAL = 2.0  # seconds between two checks of the shard's partitions, clock and oldest snapshot
 # A read-only server is a standby: it will be promoted, or the address will point to another server.
 _UNREACHABLE = (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction)
@@ -96,7 +99,8 @@ class ShardLoop:
         self._next: dict[str, float] = dict.fromkeys(("look", "reap", "mark", "locations", "broken"), 0.0)
         self._down = self._halted = False
         self.failing = False  # the last round raised an exception
-        self._swept_at = self._looked_at = float("-inf")
+        self._looked_at = float("-inf")
+        self._unclaimed: deque[Sequence[RunKey]] = deque()
         self._look_took = 0.0  # seconds
         self._round_began = monotonic()
         self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
@@ -146,6 +150,10 @@ class ShardLoop:
         pause = _LOOK_PAUSE_FACTOR * self._look_took
         self._next["look"] = min(self._next["look"], self._looked_at + pause)
         self._wake.set()
+
+    def republish(self, keys: Sequence[RunKey]) -> None:
+        """Publish these runs again with the next reaping, if they are still unclaimed; any thread."""
+        self._unclaimed = deque(groups(keys, lambda key: key))
 
     def stop(self) -> None:
         """Release all partitions and end; join `thread` to wait for it."""
@@ -222,7 +230,7 @@ class ShardLoop:
             self._look_ahead(self._conn)
             result.looked = True
         if (
-            (self._due("broken", now, _SWEEP_INTERVAL) or self._plans.failed)
+            (self._due("broken", now, _BROKEN_INTERVAL) or self._plans.failed)
             and self._ownership.owned
             and not self._halted
         ):
@@ -360,12 +368,11 @@ class ShardLoop:
         results = [reaping.reap(conn, owned, since=self._lease_cursor.begin())]
         if results[0].fired_at is None:  # otherwise further leases may be left
             self._lease_cursor.end(None)
-        if monotonic() - self._swept_at > _SWEEP_INTERVAL:
-            self._swept_at = monotonic()
-            swept = reaping.sweep(conn, owned, older_than=self._settings.republish_after)
-            if len(swept.runs) >= reaping.PAGE:
-                self._swept_at = float("-inf")  # sweep again soon: a broker may have lost a whole queue
-            results.append(swept)
+        if unclaimed := self._unclaimed:
+            age = self._settings.republish_after
+            results.append(reaping.republish(conn, owned, unclaimed.popleft(), older_than=age))
+        if unclaimed or results[0].has_more:
+            self._next["reap"] = 0.0
         for result in results:
             metrics.count_reaped(result)
             self._ownership.drop(result.fenced)

@@ -30,6 +30,7 @@ from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.permits import Permit
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import transaction
+from tocsin.store.shards.day_ranges import groups
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -140,7 +141,8 @@ class PermitGranter(PeriodicService):
 
     def _admit(self, runs: Sequence[RunKey]) -> None:
         for shard, keys in self._by_shard(runs).items():
-            self._run_in(shard, lambda conn, keys=keys: queue.admit(conn, keys))  # type: ignore[misc]
+            for group in groups(keys, lambda key: key):
+                self._run_in(shard, partial(queue.admit, runs=group))
 
     def _by_shard(self, runs: Iterable[RunKey]) -> dict[Shard, list[RunKey]]:
         runs_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)

@@ -30,11 +30,13 @@ def _patch(owner: object, name: str, replacement: object) -> None:
 
 def drop_trigger() -> None:
     """Advance one trigger in SHARE without creating its run."""
-    from tocsin.store.triggers import sql
+    from tocsin.store.transitions import creation
 
     condition = f"mod(abs(hashtext(job_id::text || fire::text)), {SHARE}) <> 0"
     before = "FROM ready WHERE fresh AND fire IS NOT NULL\n    ON CONFLICT DO NOTHING\n    RETURNING job_id"
-    _replace(sql, "FIRE", before, before.replace("fire IS NOT NULL", f"fire IS NOT NULL AND {condition}"))
+    _replace(
+        creation, "FIRE", before, before.replace("fire IS NOT NULL", f"fire IS NOT NULL AND {condition}")
+    )
 
 
 def fire_early() -> None:
@@ -83,13 +85,13 @@ def no_republish() -> None:
 
 def run_twice() -> None:
     """Insert each run a second time, one microsecond later."""
-    from tocsin.store.triggers import sql
+    from tocsin.store.transitions import creation
 
     before = "    SELECT partition_id, job_id, fire, CASE"
     twice = "    SELECT partition_id, job_id, fire + n * interval '1 us', CASE"
-    _replace(sql, "FIRE", before, twice)
+    _replace(creation, "FIRE", before, twice)
     _replace(
-        sql,
+        creation,
         "FIRE",
         "FROM ready WHERE fresh AND fire IS NOT NULL\n    ON CONFLICT",
         "FROM ready CROSS JOIN generate_series(0, 1) n WHERE fresh AND fire IS NOT NULL\n    ON CONFLICT",
@@ -98,10 +100,10 @@ def run_twice() -> None:
 
 def lose_retry() -> None:
     """Omit the retry trigger of a failed attempt."""
-    from tocsin.store.attempts import sql as leases_sql
+    from tocsin.store.transitions import attempts
 
     before = "FROM held, clock c WHERE status = 'scheduled'\n), dead"
-    _replace(leases_sql, "FINISH", before, before.replace("'scheduled'", "'never'"))
+    _replace(attempts, "FINISH", before, before.replace("'scheduled'", "'never'"))
 
 
 def let_overlap() -> None:
@@ -120,10 +122,10 @@ def ignore_version() -> None:
     """Keep the old trigger after an edit, and fire it without checking the job version."""
     from tocsin.store.edits import job_edits
     from tocsin.store.jobs import sql as job_sql
-    from tocsin.store.triggers import sql
+    from tocsin.store.transitions import creation
 
-    _replace(sql, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
-    _replace(sql, "FIRE", "r.job_version < r.version OR ", "")
+    _replace(creation, "FIRE", "d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL", "true")
+    _replace(creation, "FIRE", "r.job_version < r.version OR ", "")
     original_next = job_edits.next_trigger
     _patch(
         job_edits,

@@ -22,6 +22,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.attempts.records import Claimed, Lease
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
@@ -118,7 +119,8 @@ class Claimer:
     def _take(self, count: int) -> dict[RunKey, Delivery]:
         """Return the next messages, one per run.
 
-        Further messages of a run, and those whose partition is being moved, wait for the next round.
+        Further messages of a run, those of too many days, and those whose partition is being moved wait for the next
+        round.
         """
         batch: dict[RunKey, Delivery] = {}
         postponed: list[Delivery] = []
@@ -128,6 +130,8 @@ class Claimer:
                 postponed.append(delivery)
             else:
                 batch[delivery.key] = delivery
+        for group in groups(list(batch), lambda key: key)[1:]:
+            postponed += [batch.pop(key) for key in group]
         self._waiting.extendleft(reversed(postponed))
         return batch
 

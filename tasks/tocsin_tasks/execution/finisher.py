@@ -20,6 +20,7 @@ from contextlib import suppress
 from tocsin import clock, crash_points
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin.store.shards.shard_connection import STATEMENT_SECONDS
 from tocsin_tasks.execution.attempts import Attempt
@@ -70,9 +71,9 @@ class Finisher:
                     self._reroute()
                 batch = self._take()
                 self._throttle.batch_size = len(batch)
-                if batch:
-                    await self._finish(batch)
-                elif self._ended:  # the partitions of all remaining results are being moved
+                for group in groups(batch, lambda attempt: attempt.key):
+                    await self._finish(group)
+                if not batch and self._ended:  # the partitions of all remaining results are being moved
                     with suppress(TimeoutError):
                         async with asyncio.timeout(REFRESH_SECONDS):
                             await self._added.wait()

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import ActivityRetryPolicy, Failure, decide_retry
-from tocsin.model.status import WORKFLOW_PAUSED, Reason
+from tocsin.model.status import Reason, Suspension
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.runs.output import Output, oversize_error
+from tocsin.store.transitions import previous_release
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500
@@ -80,6 +81,7 @@ class Resume(Struct, frozen=True, kw_only=True):
     error: str
     delay: timedelta = _NO_DELAY
     begun: bool = True  # False: this worker could not start it
+    suspension: Suspension | None = None
     traceback: Any = None
 
 
@@ -115,7 +117,12 @@ def held(claimed: Claimed) -> Resume:
     """
     if claimed.hold != "pause":
         return passed_on(claimed, "its workflow is being cancelled")
-    return Resume(delay=PAUSED_DELAY, begun=False, error=WORKFLOW_PAUSED)
+    return suspended(Suspension.PAUSE, PAUSED_DELAY, begun=False)
+
+
+def suspended(suspension: Suspension, delay: timedelta, *, begun: bool = True) -> Resume:
+    """Return an attempt that is interrupted as intended, so that it does not count as stuck."""
+    return Resume(error=previous_release.ERRORS[suspension], delay=delay, begun=begun, suspension=suspension)
 
 
 def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
@@ -175,6 +182,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
                 reason=Reason.RESUMED,
                 error=outcome.error,
                 delay=outcome.delay,
+                suspension=outcome.suspension,
                 traceback=outcome.traceback,
             )
         case WorkflowDecided(workflow_task=workflow_task):

@@ -32,7 +32,7 @@ from tocsin import clock, crash_points
 from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
-from tocsin.model.status import WORKER_STOPPED, Reason
+from tocsin.model.status import Reason, Suspension
 from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import lookup, messages
@@ -62,6 +62,7 @@ from tocsin_tasks.execution.outcome import (
     Succeeded,
     failed,
     passed_on,
+    suspended,
 )
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
@@ -186,7 +187,7 @@ class ActivityRunner(Runner):
             if attempt.stopped is not Stop.DRAIN or not _can_resume(attempt, heartbeats, stream):
                 raise
             await stream.flush()
-            outcome = Resume(error=WORKER_STOPPED, delay=RESUME_DELAY)
+            outcome = suspended(Suspension.DEPLOYMENT, RESUME_DELAY)
         finally:
             stream.close()
         if isinstance(outcome, Failed | Resume):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
+from operator import attrgetter
 from typing import Any
 from uuid import UUID
 
@@ -19,6 +20,8 @@ from tocsin.store.shards.shard_connection import Batches, ShardConnection
 from tocsin.store.workflows import pins, streams, workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 
+_KEY = attrgetter("key")
+
 
 class Journal:
     """Histories of the workflows in one shard. Used on the executor's loop."""
@@ -27,11 +30,15 @@ class Journal:
         self._reads = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
         self._writes = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
         self._others = ShardConnection(shard.dsn, shard.name)  # for infrequent statements
-        self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read)
-        self._write_batches: Batches[Result, tuple[RunStatus | None, HistoryPage]] = Batches(self._write)
-        self._details_batches: Batches[tuple[Lease, Any], None] = Batches(self._store_details)
-        self._stream_batches: Batches[streams.Chunk, None] = Batches(self._emit, size=50)
-        self._pin_batches: Batches[pins.Assignment, None] = Batches(self._assign)
+        self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read, key_of=_KEY)
+        self._write_batches: Batches[Result, tuple[RunStatus | None, HistoryPage]] = Batches(
+            self._write, key_of=attrgetter("lease.key")
+        )
+        self._details_batches: Batches[tuple[Lease, Any], None] = Batches(
+            self._store_details, key_of=lambda item: item[0].key
+        )
+        self._stream_batches: Batches[streams.Chunk, None] = Batches(self._emit, size=50, key_of=_KEY)
+        self._pin_batches: Batches[pins.Assignment, None] = Batches(self._assign, key_of=_KEY)
 
     async def read(self, request: HistoryRequest) -> HistoryPage:
         """Return history and inbox. Raises ShardUnavailableError, also while the workflow is being moved."""

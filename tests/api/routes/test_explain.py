@@ -203,7 +203,10 @@ def _replaced(world: World) -> Asked:
 def _dropped_after_an_outage_of_the_broker(world: World) -> Asked:
     occurrence = world.due()
     world.fire()
-    world.set_run(occurrence, f"status = 'cancelled', reason = 'replaced', error = '{MISSED_IN_OUTAGE}'")
+    world.set_run(
+        occurrence,
+        f"status = 'cancelled', finished_at = now(), reason = 'replaced', error = '{MISSED_IN_OUTAGE}'",
+    )
     return occurrence
 
 
@@ -211,7 +214,10 @@ def _dropped_after_an_outage_of_the_broker(world: World) -> Asked:
 def _skipped_by_a_worker(world: World) -> Asked:
     occurrence = world.due()
     world.fire()
-    world.set_run(occurrence, "status = 'skipped', reason = 'replaced', error = 'its pool had no worker'")
+    world.set_run(
+        occurrence,
+        "status = 'skipped', finished_at = now(), reason = 'replaced', error = 'its pool had no worker'",
+    )
     return occurrence
 
 

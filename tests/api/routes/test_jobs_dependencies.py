@@ -13,6 +13,7 @@ from beatshard.services.dependencies import UpstreamWatcher
 from tests.api.teams import OTHER_TEAM, colliding_name, listed
 from tests.support.api import TASK, Api, problem
 from tests.support.node_and_worker import MINUTE, World
+from tests.support.run_states import set_status
 from tocsin.clock import now
 from tocsin.ids import partition_of_name
 from tocsin.model.template import NoUpstreamError, fill_body
@@ -63,9 +64,9 @@ class Pipeline:
     def end(self, name: str, hour: int, status: str = "succeeded", output: bytes | None = None) -> None:
         """End yesterday's run of that hour, as a worker does."""
         done = self.db.execute(
-            "UPDATE runs r SET status = %s, output = %s FROM jobs j WHERE j.job_id = r.job_id AND j.name = %s"
-            " AND r.scheduled_at = %s",
-            (status, output, name, self.day + hour * HOUR),
+            f"{set_status(status)}, output = %s FROM jobs j WHERE j.job_id = runs.job_id AND j.name = %s"
+            " AND runs.scheduled_at = %s",
+            (output, name, self.day + hour * HOUR),
         )
         assert done.rowcount == 1
 

@@ -108,7 +108,7 @@ def test_unsent_run_reports_its_wait_and_maintenance_as_the_cause(api: Api) -> N
 def test_skipped_run_names_the_run_that_was_in_its_way(api: Api) -> None:
     api.job("nightly")
     run_of(api, "nightly", "running", 10)
-    api.db.execute("UPDATE runs SET started_at = scheduled_at, finished_at = NULL")
+    api.db.execute("UPDATE runs SET started_at = scheduled_at")
     run_of(api, "nightly", "skipped", 5, "overlap")
     skipped, earlier = (run["runId"] for run in api.http.get("/runs").json()["items"])
     (cause,) = api.http.get(f"/runs/{skipped}/why").json()["causes"]

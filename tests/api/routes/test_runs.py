@@ -7,6 +7,7 @@ from typing import Any
 
 from tests.support.api import Api, problem
 from tests.support.patience import PATIENCE
+from tests.support.run_states import set_status
 from tocsin.clock import now
 from tocsin.ids import parse_run_id
 from tocsin.schedules.evaluate import jitter_for
@@ -69,9 +70,7 @@ def test_cancel_asks_the_worker_of_a_running_run(api: Api) -> None:
     run = start(api)
     api.db.execute("LISTEN tocsin_cancel")
     api.rows("DELETE FROM triggers RETURNING 1")
-    api.rows(
-        "UPDATE runs SET status = 'running', attempt = 1, attempt_started_at = clock_timestamp() RETURNING 1"
-    )
+    api.rows(f"{set_status('running')}, attempt = 1, attempt_started_at = clock_timestamp() RETURNING 1")
     answer = api.http.post(f"/runs/{run['runId']}/cancel")
     assert (answer.status_code, answer.json()["status"], answer.json()["cancelRequested"]) == (
         202,
@@ -87,10 +86,8 @@ def test_cancelling_a_limited_run_releases_the_one_that_waits(api: Api) -> None:
     api.rows("DELETE FROM triggers RETURNING 1")
     key = parse_run_id(first["runId"])
     assert key is not None
-    api.rows("UPDATE runs SET status = 'waiting' RETURNING 1")
-    api.rows(
-        "UPDATE runs SET status = 'queued', attempt = 1 WHERE scheduled_at = %s RETURNING 1", key.scheduled_at
-    )
+    api.rows(f"{set_status('waiting')} RETURNING 1")
+    api.rows(f"{set_status('queued')}, attempt = 1 WHERE scheduled_at = %s RETURNING 1", key.scheduled_at)
     api.http.post(f"/runs/{first['runId']}/cancel")
     released = parse_run_id(second["runId"])
     assert released is not None
@@ -192,7 +189,7 @@ def test_lateness_counts_from_the_delay_that_jitter_gave(api: Api) -> None:
     assert key is not None
     delay = jitter_for(key.job_id, key.scheduled_at, timedelta(seconds=60))
     api.db.execute(
-        "UPDATE runs SET origin = 'schedule', status = 'running', started_at = scheduled_at + %s,"
+        f"{set_status('running')}, origin = 'schedule', started_at = scheduled_at + %s,"
         " created_at = scheduled_at + %s",
         (delay + timedelta(seconds=1.5), delay),
     )

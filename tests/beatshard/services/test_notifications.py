@@ -17,6 +17,7 @@ from tests.support.builder import TASK
 from tests.support.driven_clock import driven_clock
 from tests.support.mail import MailServer
 from tests.support.notified_team import Team
+from tests.support.run_states import set_status
 from tocsin import clock
 from tocsin.clock import to_micros
 from tocsin.config.settings import Settings
@@ -164,11 +165,10 @@ def test_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, job:
     team.run(job, "succeeded", origin="backfill")
     assert team.titles() == [f"Backfill failed: job (backfill {CAUSE})"]
     team.db.execute(
-        "DELETE FROM dead_runs;"
-        "UPDATE runs SET status = 'running', finished_at = NULL, past_attempts = 1 WHERE status = 'failed'"
+        f"DELETE FROM dead_runs;{set_status('running')}, past_attempts = 1 WHERE status = 'failed'"
     )
     assert team.wait(60) == []
-    team.db.execute("UPDATE runs SET status = 'succeeded', finished_at = now() WHERE status = 'running'")
+    team.db.execute(f"{set_status('succeeded')} WHERE status = 'running'")
     assert team.titles(60) == [f"Recovered: job (backfill {CAUSE})"]
 
 

@@ -420,5 +420,6 @@ class Model:
                         if run.state == "failed" or run.last.reason == "cancelled"}
             job.kept = {old[-1].at: old[-1]} if old and old[-1].state in ENDED and is_upstream else job.kept
             job.kept |= failures
+            old = [run for run in old if job.deleted or run.at != max(job.runs)]  # the last run stays
             for run in (run for run in old if run.at < oldest and run.last.ended <= max(oldest, run.at + HOUR)):
                 del job.runs[run.at]

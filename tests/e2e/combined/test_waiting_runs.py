@@ -57,7 +57,7 @@ def test_held_run_outlives_the_retention_and_a_resume_by_the_previous_release(to
     tocsin.retain()
     for is_paused, calls in ((True, []), (False, [0])):
         tocsin.db.execute("UPDATE jobs SET paused = %s", (is_paused,))
-        reaping.sweep(tocsin.db, tocsin.loop.epochs, older_than=300)
+        reaping.release_stuck(tocsin.db, tocsin.loop.epochs)
         tocsin.settle()
         assert called_hours(tocsin) == calls
 

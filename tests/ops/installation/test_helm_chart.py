@@ -24,6 +24,7 @@ from tests.support.databases import libpq
 from tests.support.manual import blocks
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
+from tests.support.run_states import STATE_COLUMNS, state_values
 from tocsin import __version__
 from tocsin.config.settings import Settings, unknown
 from tocsin.model.job import POOL_PATTERN
@@ -317,7 +318,7 @@ class Backlog:
         self._connection, self._objects, self._count = connection, objects, 0
 
     def add(
-        self, pool: str, status: str, *, kind: str = "http", owner: str | None = None, **held: bool
+        self, pool: str, status: str, *, kind: str = "http", suspension: str | None = None, **held: bool
     ) -> None:
         """Add a job with one run. `limited`: held by its overlap policy; `needs_permit`: by a quota."""
         self._count += 1
@@ -328,9 +329,9 @@ class Backlog:
             (*key, f"job-{self._count}", kind, pool),
         )
         self._connection.execute(
-            "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind,"
-            " lease_owner, limited) VALUES (%s, %s, now(), %s, 'schedule', 1, 'default', %s, %s, %s)",
-            (*key, status, kind, owner, held.get("limited", False)),
+            f"INSERT INTO runs (partition_id, job_id, scheduled_at, {STATE_COLUMNS}, origin, job_version, tier, task_kind,"
+            f" suspension, limited) VALUES (%s, %s, now(), {state_values(status)}, 'schedule', 1, 'default', %s, %s, %s)",
+            (*key, kind, suspension, held.get("limited", False)),
         )
         if held.get("needs_permit"):
             self._connection.execute(
@@ -350,8 +351,8 @@ def test_scaling_query_counts_the_runs_that_need_workers(full: Objects, database
         backlog = Backlog(connection, full)
         assert backlog.size("default") == 0
         backlog.add("default", "queued")
-        backlog.add("default", "running", owner="worker-1")
-        backlog.add("default", "running", owner="callback:worker-1")
+        backlog.add("default", "running")
+        backlog.add("default", "running", suspension="callback")
         backlog.add("default", "succeeded")
         backlog.add("default", "queued", kind="docker")
         backlog.add("flows", "queued", kind="workflow")

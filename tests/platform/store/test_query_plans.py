@@ -16,12 +16,13 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
 from tocsin.store.attempts import leases, results
-from tocsin.store.attempts import sql as run_sql
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.runs.output import Output
 from tocsin.store.service_levels import sql as service_level_sql
 from tocsin.store.shards import async_connections
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.session import settings_sql
+from tocsin.store.transitions import attempts, creation, details, queueing
 from tocsin.store.triggers import firing, sql
 from tocsin.store.triggers.partitions import ALL_TIME
 
@@ -45,9 +46,9 @@ def test_firing_joins_each_row_once(bench: Bench, overlap: str, schedules: int) 
             schedule = {"everySec": 3600 + number % schedules, "anchor": at.isoformat()}
             bench.job(at, schedule=schedule, concurrency={"overlap": overlap})
     statement, expected = (
-        (sql.FIRE, bench.plans.expected)
+        (creation.FIRE, bench.plans.expected)
         if overlap == "allow"
-        else (sql.FIRE_IDLE, bench.plans.expected_with_overlap_policy)
+        else (creation.FIRE_IDLE, bench.plans.expected_with_overlap_policy)
     )
     bench.conn.execute(NODE_SESSION)
     firing.look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
@@ -111,7 +112,9 @@ def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
         "since": ALL_TIME,
     }
     with bench.conn.transaction(force_rollback=True):
-        row = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + sql.SEND, arguments).fetchone()
+        row = bench.conn.execute(
+            "EXPLAIN (ANALYZE, FORMAT JSON) " + Days.between(at, bench.now()).bind(queueing.SEND), arguments
+        ).fetchone()
     plan = row[0][0]["Plan"]
     assert plan["Actual Rows"] == 50 + 2, "the runs, and two counts"
     assert compared_in_vain(plan) == 0
@@ -121,6 +124,7 @@ def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
 def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
     """Return the statements that are executed for every attempt, by name."""
     keys, lease = leases.lease_arguments(held), timedelta(seconds=30)
+    days = leases.days_of(held)
     long = Output(content=b"x" * 2000, content_type=None, size=2000, truncated=False)
     short = [Result(lease=run_lease, blocks_others=False, ending=Ending.SUCCEEDED) for run_lease in held]
     retries = [
@@ -130,10 +134,10 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
         for run_lease in held
     ]
     return {
-        "claim": (run_sql.CLAIM, {**keys, "owner": "w", "lease": lease}),
-        "heartbeat": (run_sql.HEARTBEAT, {**keys, "lease": lease, "grace": lease}),
+        "claim": (days.bind(attempts.CLAIM), {**keys, "owner": "w", "lease": lease}),
+        "heartbeat": (days.bind(details.HEARTBEAT), {**keys, "lease": lease, "grace": lease}),
         "hand over": (
-            run_sql.AWAIT_CALLBACK,
+            days.bind(attempts.AWAIT_CALLBACK),
             {**keys, "http_statuses": [202] * len(held), "sent": [None] * len(held)},
         ),
         "end": results.finish_statements(short)[0][:2],

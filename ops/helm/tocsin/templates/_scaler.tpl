@@ -14,17 +14,17 @@ SELECT greatest(
   {{- end }}
 ) + (
   EXISTS (SELECT FROM gate_queue g JOIN jobs j USING (partition_id, job_id),
-          {{- /* LIMIT makes this one lookup for each waiting run; a join could read the whole history. */}}
-          LATERAL (SELECT task_kind, own FROM runs
+          {{- /* LIMIT makes this one lookup for each waiting run; a join could read all recent runs. */}}
+          LATERAL (SELECT task_kind, own FROM live_runs
                    WHERE (partition_id, job_id, scheduled_at) = (g.partition_id, g.job_id, g.scheduled_at) LIMIT 1) r
           WHERE {{ $inPool }})
-  OR EXISTS (SELECT FROM runs r JOIN jobs j USING (partition_id, job_id)
+  OR EXISTS (SELECT FROM live_runs r JOIN jobs j USING (partition_id, job_id)
              WHERE r.limited AND r.status = 'waiting' AND {{ $inPool }}))::int
 FROM (
-  SELECT partition_id, job_id, task_kind, own FROM runs WHERE status = 'queued'
+  SELECT partition_id, job_id, task_kind, own FROM live_runs WHERE status = 'queued'
   UNION ALL
-  SELECT partition_id, job_id, task_kind, own FROM runs
-  WHERE status = 'running' AND starts_with(lease_owner, 'callback:') IS NOT TRUE
+  SELECT partition_id, job_id, task_kind, own FROM live_runs
+  WHERE status = 'running' AND suspension IS NULL
 ) r JOIN jobs j USING (partition_id, job_id)
 WHERE {{ $inPool }}
 {{- end }}

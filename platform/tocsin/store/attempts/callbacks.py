@@ -30,6 +30,7 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.runs.output import Output
 from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import details
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,7 +128,7 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
         "token": token,
     }
     arguments |= {"percent": progress.percent, "note": progress.note, "extend": progress.extend}
-    return conn.exec_driver_sql(sql.PROGRESS, arguments).rowcount == 1
+    return conn.exec_driver_sql(details.PROGRESS, arguments).rowcount == 1
 
 
 def _result(lease: Lease, row: Any, report: Report) -> Result:

@@ -9,20 +9,8 @@ from msgspec.structs import replace
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.shards.async_connections import Connection, session_settings
-
-# Index: runs_pkey, attempts_pkey. Makes the previous attempt the run's current one again, under the present lease.
-_TAKE_BACK = """
-WITH held AS MATERIALIZED (
-    SELECT partition_id, job_id, scheduled_at, attempt FROM runs
-    WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = %s FOR NO KEY UPDATE
-), last AS (
-    DELETE FROM attempts a USING held h WHERE a.partition_id = h.partition_id AND a.job_id = h.job_id
-      AND a.scheduled_at = h.scheduled_at AND a.attempt = h.attempt - 1 RETURNING a.*
-)
-UPDATE runs r SET attempt = l.attempt, attempt_started_at = l.started_at FROM last l
-WHERE r.partition_id = l.partition_id AND r.job_id = l.job_id AND r.scheduled_at = l.scheduled_at
-RETURNING l.reason, l.error, l.http_status, l.traceback
-"""
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import attempts
 
 
 def is_exhausted(claimed: Claimed) -> bool:
@@ -38,7 +26,8 @@ async def with_last_failure(conn: Connection, claimed: Claimed) -> Claimed:
     key = claimed.lease.key
     async with session_settings(conn):
         cursor = await conn.execute(
-            _TAKE_BACK, (key.partition, key.job_id, key.scheduled_at, claimed.lease.token)
+            Days.of_keys([key]).bind(attempts.TAKE_BACK),
+            (key.partition, key.job_id, key.scheduled_at, claimed.lease.token),
         )
     if (row := await cursor.fetchone()) is None:
         return claimed

@@ -21,7 +21,7 @@ from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import exhausted, overdue, sql, task_times
+from tocsin.store.attempts import exhausted, overdue, task_times
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.async_connections import (
@@ -31,6 +31,8 @@ from tocsin.store.shards.async_connections import (
     execute_long,
     session_settings,
 )
+from tocsin.store.shards.day_ranges import Days, groups
+from tocsin.store.transitions import attempts, details, queueing
 from tocsin.workflows.exact_json import task_from_text, task_with_body
 
 # A pipeline takes one statement at a time, and has no BEGIN, which SET LOCAL needs.
@@ -44,7 +46,7 @@ SELECT r.job_id, r.scheduled_at, r.status, r.lease_owner, r.attempt
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
      AS k (partition_id, job_id, scheduled_at)
 JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
-WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
+WHERE ON_DAYS(r.scheduled_at)
 """
 
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
@@ -71,13 +73,14 @@ async def claim(
     unrepeatable activity starts. `available` is the number of seconds for which the worker has been available.
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
+    days = days_of(requested)
     # One round trip: the statements of a pipeline are one transaction.
     async with session_settings(conn), conn.pipeline() if notified else nullcontext():
         if notified:
             if len(notified) == len(requested):
                 await conn.execute(_QUICK_CLAIM.encode())
-            await conn.execute(sql.SEND_NOTIFIED, key_arguments(notified))
-        cursor = await execute_long(conn, sql.CLAIM, arguments, named_rows=True)
+            await conn.execute(days.bind(queueing.SEND_NOTIFIED), key_arguments(notified))
+        cursor = await execute_long(conn, days.bind(attempts.CLAIM), arguments, named_rows=True)
     claimed_runs: dict[RunKey, Claimed] = {}
     late, with_times = [], []
     rows: list[Any] = await cursor.fetchall()
@@ -86,7 +89,8 @@ async def claim(
         if claimed.lease.attempt > 1 and row.of_job is None and exhausted.is_exhausted(claimed):
             claimed = await exhausted.with_last_failure(conn, claimed)
         claimed_runs[key := claimed.lease.key] = claimed
-        if row.lateness > available and claimed.is_first and row.of_job is None and not row.has_messages:
+        is_late = row.lateness > available and row.is_scheduled and not row.late_on_purpose
+        if is_late and claimed.is_first and not row.has_messages:
             late.append(key)
         task_text = str(row.changed_task or row.begun_task or row.task)
         if task_times.needs_job(claimed, task_text, is_step=row.of_job is not None):
@@ -166,25 +170,33 @@ async def start_poison_run(conn: Connection, lease: Lease) -> bool:
     key = lease.key
     async with session_settings(conn):
         row = (key.partition, key.job_id, key.scheduled_at, lease.attempt, lease.token)
-        return (await conn.execute(sql.START_POISON_RUN, row)).rowcount == 1
+        return (await conn.execute(details.START_POISON_RUN, row)).rowcount == 1
 
 
 async def heartbeat(conn: Connection, held: Sequence[Lease], *, lease: timedelta) -> dict[RunKey, bool]:
     """Renew these leases; return for each lease still held whether a cancel was requested."""
-    async with session_settings(conn):
-        cursor = await conn.execute(
-            sql.HEARTBEAT, {**lease_arguments(held), "lease": lease, "grace": DEADLINE_GRACE}
-        )
-    return {RunKey(job, to_micros(at)): cancel for job, at, cancel in await cursor.fetchall()}
+    rows = []
+    for group in groups(held, lambda held_lease: held_lease.key):
+        statement = days_of(group).bind(details.HEARTBEAT)
+        async with session_settings(conn):
+            cursor = await conn.execute(
+                statement, {**lease_arguments(group), "lease": lease, "grace": DEADLINE_GRACE}
+            )
+        rows += await cursor.fetchall()
+    return {RunKey(job, to_micros(at)): cancel for job, at, cancel in rows}
 
 
 async def note_details(conn: Connection, details_by_lease: Sequence[tuple[Lease, Any]]) -> None:
     """Store the details that activities sent with their heartbeats, if their leases are still held."""
-    encoded = [json.dumps(details) for _, details in details_by_lease]
+    held = [lease for lease, _ in details_by_lease]
+    encoded = [json.dumps(value) for _, value in details_by_lease]
     async with session_settings(conn):
-        await conn.execute(
-            sql.NOTE, {**lease_arguments([lease for lease, _ in details_by_lease]), "details": encoded}
-        )
+        await conn.execute(days_of(held).bind(details.NOTE), {**lease_arguments(held), "details": encoded})
+
+
+def days_of(leases: Sequence[Lease]) -> Days:
+    """Return the days of the runs with these leases."""
+    return Days.of_keys([lease.key for lease in leases])
 
 
 def lease_arguments(leases: Sequence[Lease]) -> dict[str, Any]:
@@ -206,10 +218,10 @@ class RunState(Struct, frozen=True, kw_only=True):
 
 async def states(conn: Connection, keys: Sequence[RunKey]) -> dict[RunKey, RunState]:
     """Return the states of these runs; missing ones are left out."""
-    if not keys:
-        return {}
-    cursor = await conn.execute(READ, key_arguments(keys))
+    rows = []
+    for group in groups(keys, lambda key: key):
+        rows += await (await conn.execute(Days.of_keys(group).bind(READ), key_arguments(group))).fetchall()
     return {
         RunKey(job, to_micros(at)): RunState(status=RunStatus(status), owner=owner, attempt=attempt)
-        for job, at, status, owner, attempt in await cursor.fetchall()
+        for job, at, status, owner, attempt in rows
     }

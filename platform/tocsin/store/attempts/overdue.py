@@ -14,54 +14,17 @@ Weakness: replacing all workers of a pool while they are behind by more than the
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.model.job import CatchUpPolicy
-from tocsin.store.run_sql.accounts import WAS_PAUSED
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import Connection, session_settings
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import attempts
 
-_DEFAULT = CatchUpPolicy()
-# Index: jobs_pkey, runs_pkey. Cost: four probes per run. The outage was longer than the window if the last run before
-# the window still waited when this one was created. Not `fired_at`, which changes when a run is sent again.
-_MARK_MISSED = f"""
-WITH clock AS MATERIALIZED (SELECT clock_timestamp() - %(available)s * interval '1 second' AS available_at),
-missed AS MATERIALIZED (
-    SELECT r.partition_id, r.job_id, r.scheduled_at
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
-         AS k (partition_id, job_id, scheduled_at)
-    JOIN runs r USING (partition_id, job_id, scheduled_at)
-    JOIN jobs j USING (partition_id, job_id)
-    CROSS JOIN clock c
-    CROSS JOIN LATERAL (
-        SELECT coalesce(j.definition #>> '{{catchUp,mode}}', '{_DEFAULT.mode}') AS mode,
-               coalesce((j.definition #>> '{{catchUp,windowSec}}')::float8, {_DEFAULT.window_sec})
-               * interval '1 second' AS span
-    ) p
-    WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.origin = 'schedule' AND r.created_at < c.available_at
-      AND p.mode <> 'all' AND j.gate IS NULL AND j.overlap NOT IN ('queue', 'queue_one')
-      AND r.upstreams IS NULL AND (j.extras ? 'after') IS NOT TRUE
-      AND (r.account @> '[{{"wait": "team_limit"}}]') IS NOT TRUE AND NOT {WAS_PAUSED}
-      AND (SELECT o.attempt = 1 AND coalesce(o.started_at, o.finished_at, 'infinity')
-                                    > greatest(r.created_at, o.created_at + p.span)
-           FROM runs o WHERE o.partition_id = r.partition_id AND o.job_id = r.job_id AND o.origin = 'schedule'
-             AND o.scheduled_at <= least(r.scheduled_at, c.available_at - p.span)
-             AND o.created_at < c.available_at - p.span
-           ORDER BY o.scheduled_at DESC LIMIT 1)
-      AND (p.mode = 'none' OR EXISTS (
-           SELECT FROM runs n WHERE n.partition_id = r.partition_id AND n.job_id = r.job_id
-             AND n.scheduled_at > r.scheduled_at AND n.origin = 'schedule'
-             AND n.status NOT IN ('skipped', 'cancelled') OFFSET 0))
-    ORDER BY r.partition_id, r.job_id, r.scheduled_at
-    FOR NO KEY UPDATE OF r
-)
-UPDATE runs r SET started_at = NULL, attempt_started_at = NULL
-FROM missed m
-WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND r.scheduled_at = m.scheduled_at
-  AND r.scheduled_at BETWEEN %(low)s AND %(high)s
-RETURNING r.job_id, r.scheduled_at
-"""
+# For the run before the catch-up window. If that run is older, the one in the window is executed.
+_LOOK_BACK = timedelta(days=32)
 # Index: none; the table has one row per worker.
 _OLDEST_WORKER = """
 SELECT date_part('epoch', clock_timestamp() - min(started_at)) FROM workers
@@ -80,6 +43,9 @@ async def mark_missed(conn: Connection, keys: Sequence[RunKey], available: float
 
     `available` is the number of seconds for which the worker has been available.
     """
+    days = Days.between(min(key.scheduled_at for key in keys) - _LOOK_BACK, None)
     async with session_settings(conn):
-        cursor = await conn.execute(_MARK_MISSED.encode(), {**key_arguments(keys), "available": available})
+        cursor = await conn.execute(
+            days.bind(attempts.MARK_MISSED), {**key_arguments(keys), "available": available}
+        )
     return [RunKey(job, to_micros(at)) for job, at in await cursor.fetchall()]

@@ -6,16 +6,21 @@ between wins. Jobs with an overlap policy are locked before their runs, as in `r
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from uuid import UUID
 
 from psycopg import Connection
 
+from tocsin.clock import to_micros
+from tocsin.ids import RunKey, partition_of
 from tocsin.store.attempts import sql
-from tocsin.store.run_sql.held_runs import RESUME_PARTITIONS
-from tocsin.store.run_sql.overlap_queue import RELEASE_OF_PARTITIONS
-from tocsin.store.shards.arrays import array
+from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
+from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows, session_settings
+from tocsin.store.shards.day_ranges import Days, groups
+from tocsin.store.transitions import attempts, edits, queueing
 from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
 
 PAGE = 500  # maximum runs of one round
@@ -29,6 +34,7 @@ class ReapResult:
     runs: list[QueuedRun] = field(default_factory=list)
     ended: list[tuple[str, str, str]] = field(default_factory=list)  # team, kind of task and status
     released: int = 0  # waiting runs that got a trigger
+    has_more: bool = False  # expired leases of further days
     fenced: list[int] = field(default_factory=list)
 
     @property
@@ -53,39 +59,71 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE, since: datetime =
     with fenced(conn, {partition: owned[partition] for partition in lost}, result) as args:
         if args is None:
             return result
-        args["limit"] = limit
-        expired = named_rows(conn, sql.EXPIRED, args)
+        expired = named_rows(conn, sql.EXPIRED, args | {"limit": limit})
         if not expired:
             return result
-        blocking = [run for run in expired if run.has_overlap_policy]
-        partitions = [run.partition_id for run in blocking]
+        batch, *later = groups(expired, lambda run: _key(run.job_id, run.scheduled_at))
+        blocking = [run for run in batch if run.has_overlap_policy]
+        jobs = [run.partition_id for run in blocking], [run.job_id for run in blocking]
         if blocking:
-            conn.execute(sql.LOCK_JOBS, (partitions, [run.job_id for run in blocking]))
-        keys = {
-            "partitions": [run.partition_id for run in expired],
-            "jobs": [run.job_id for run in expired],
-            "scheduled_times": [run.scheduled_at for run in expired],
-            "tokens": [run.lease_token for run in expired],
-        }
-        for run in named_rows(conn, sql.REAP, {**keys, "now": args["now"]}):
+            conn.execute(sql.LOCK_JOBS, jobs)
+        keys = [_key(run.job_id, run.scheduled_at) for run in batch]
+        arguments = key_arguments(keys) | {"tokens": [run.lease_token for run in batch], "now": args["now"]}
+        for run in named_rows(conn, Days.of_keys(keys).bind(attempts.REAP), arguments):
             if run.status == "queued":
                 result.runs.append(queued_run(run))
             else:
                 result.ended.append((run.namespace, run.task_kind, run.status))
         if blocking:
-            args["partitions"] = sorted(set(partitions))
-            result.released = len(conn.execute(RELEASE_OF_PARTITIONS, args).fetchall())
+            result.released = conn.execute(RELEASE_OF_JOBS, jobs).rowcount
+        result.has_more = bool(later and (result.runs or result.ended))
     return result
 
 
-def sweep(conn: Connection, owned: Owned, *, older_than: float, limit: int = PAGE) -> ReapResult:
-    """Restart stuck runs: those unclaimed for `older_than` seconds, and those that wait for nothing."""
+def unclaimed(conn: Connection, owned: Owned, *, older_than: float) -> list[RunKey]:
+    """Return the oldest runs that have been queued for `older_than` seconds, at most PAGE. Takes no lock."""
+    arguments = {"partitions": list(owned), "age": timedelta(seconds=older_than), "limit": PAGE}
+    with session_settings(conn):
+        return [_key(*row) for row in conn.execute(sql.UNCLAIMED, arguments)]
+
+
+def republish(conn: Connection, owned: Owned, keys: Sequence[RunKey], *, older_than: float) -> ReapResult:
+    """Return those of these runs for publishing that are still unclaimed. They must be one of their `groups`."""
     result = ReapResult()
-    with fenced(conn, owned, result) as args:
-        if args is None:
-            return result
-        args |= {"limit": limit, "age": timedelta(seconds=older_than)}
-        result.runs = [queued_run(row) for row in named_rows(conn, sql.UNCLAIMED, args)]
-        conn.execute(RESUME_PARTITIONS.encode(), args)
-        result.released = len(conn.execute(RELEASE_OF_PARTITIONS, args).fetchall())
+    with fenced(conn, _epochs(owned, keys), result) as args:
+        if args is not None:
+            arguments = key_arguments([key for key in keys if key.partition in args["partitions"]])
+            arguments |= {"now": args["now"], "age": timedelta(seconds=older_than)}
+            rows = named_rows(conn, Days.of_keys(keys).bind(queueing.REPUBLISH), arguments)
+            result.runs = [queued_run(row) for row in rows]
     return result
+
+
+def release_stuck(conn: Connection, owned: Owned) -> int:
+    """Make the runs due that wait for nothing, after a resume or under an overlap policy; return their number."""
+    released = 0
+    with session_settings(conn):
+        held = [_key(*row) for row in conn.execute(sql.LEFT_HELD.encode(), (array(list(owned)),))]
+    for keys in groups(held, lambda key: key):
+        with fenced(conn, _epochs(owned, keys), ReapResult()) as args:
+            if args is not None:
+                arguments = args | {"jobs": array([key.job_id for key in keys])}
+                released += conn.execute(Days.of_keys(keys).bind(edits.RESUME), arguments).rowcount
+    with session_settings(conn):
+        job_ids = [job_id for (job_id,) in conn.execute(sql.JOBS_WITH_WAITING_RUNS, (array(list(owned)),))]
+    for first in range(0, len(job_ids), PAGE):
+        page = job_ids[first : first + PAGE]
+        with fenced(conn, {p: owned[p] for p in map(partition_of, page)}, ReapResult()) as args:
+            page = [job_id for job_id in page if args and partition_of(job_id) in args["partitions"]]
+            released += conn.execute(
+                RELEASE_OF_JOBS, (array([*map(partition_of, page)]), array(page))
+            ).rowcount
+    return released
+
+
+def _epochs(owned: Owned, keys: Sequence[RunKey]) -> Owned:
+    return {key.partition: owned[key.partition] for key in keys if key.partition in owned}
+
+
+def _key(job_id: UUID, scheduled_at: datetime) -> RunKey:
+    return RunKey(job_id, to_micros(scheduled_at))

@@ -10,7 +10,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from tocsin.ids import RunKey
-from tocsin.model.status import Reason
+from tocsin.model.status import Reason, Suspension
 from tocsin.model.template import RunValues
 from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
@@ -124,6 +124,7 @@ class Result(Struct, frozen=True, kw_only=True):
     traceback: Any = None  # of `error`: a text, or the envelope of a codec
     http_status: int | None = None
     delay: timedelta = timedelta(0)
+    suspension: Suspension | None = None  # for RESUME and PASS_ON
     poll_url: str | None = None  # URL to poll, for POLL
     sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
     output: Output | None = None

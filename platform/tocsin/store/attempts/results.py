@@ -19,7 +19,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import FINAL, NOT_STOPPED, STATUSES, Reason, RunStatus
 from tocsin.store.attempts import sql
-from tocsin.store.attempts.leases import lease_arguments
+from tocsin.store.attempts.leases import days_of, lease_arguments
 from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.shards.arrays import array, bytes_array, key_arguments, text_array
@@ -30,8 +30,10 @@ from tocsin.store.shards.async_connections import (
     transaction,
 )
 from tocsin.store.shards.connections import CUSTOM_PLANS_SQL
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.session import settings_sql
 from tocsin.store.shards.wakeups import END_CHANNEL, NODES_CHANNEL, NOTIFY, announce, notifications
+from tocsin.store.transitions import attempts
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows import streams, task_writes
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
@@ -48,7 +50,7 @@ async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, Ru
     """End these attempts if their leases are still held; return the new status of each run.
 
     Attempts that await a callback from their target get status `running`: their lease lasts until the deadline
-    without renewal, `lease_owner` becomes `callback:` and the worker's name, and the worker forgets them. So they use
+    without renewal, their `suspension` is `callback`, and the worker forgets them. So they use
     no slot and no heartbeats, and are not affected when the worker stops. `callbacks` describes how such a run ends.
     """
     awaiting: set[RunKey] = set()
@@ -62,7 +64,7 @@ async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, Ru
         await _release_waiting(conn, late_blockers)
     if retried := [r.lease for r in results if r.lease.of and r.lease.attempt > sql.KEPT_ATTEMPTS]:
         async with session_settings(conn):
-            await conn.execute(sql.DELETE_OLD_ATTEMPTS, lease_arguments(retried))
+            await conn.execute(days_of(retried).bind(sql.DELETE_OLD_ATTEMPTS), lease_arguments(retried))
     await _announce(conn, results, ended)
     return dict.fromkeys(awaiting, RunStatus.RUNNING) | ended
 
@@ -107,11 +109,12 @@ def _needs_node(result: Result) -> bool:
 
 
 async def _await_callbacks(conn: Connection, waiting: Sequence[Result]) -> set[RunKey]:
-    arguments = lease_arguments([result.lease for result in waiting])
+    held = [result.lease for result in waiting]
+    arguments = lease_arguments(held)
     arguments["http_statuses"] = [result.http_status for result in waiting]
     arguments["sent"] = [result.sent_secrets for result in waiting]
     async with session_settings(conn):
-        cursor = await conn.execute(sql.AWAIT_CALLBACK, arguments)
+        cursor = await conn.execute(days_of(held).bind(attempts.AWAIT_CALLBACK), arguments)
     return {RunKey(job, to_micros(at)) for job, at in await cursor.fetchall()}
 
 
@@ -161,7 +164,7 @@ async def _end(
             for statement, arguments in changes:
                 await conn.execute(statement.encode(), arguments)
         if blocking:
-            # This changes no run, and planning it for every day's partition takes longer than executing it.
+            # This changes no run, and planning it for the recent days takes longer than executing it.
             await conn.execute(GENERIC_PLANS_SQL.encode())
             # A separate statement: its snapshot is newer than the locks and includes the runs that have just ended.
             released = (await conn.execute(RELEASE_OF_JOBS, jobs)).rowcount
@@ -176,7 +179,7 @@ async def _end(
 def _lock_sql(cursor: psycopg.AsyncClientCursor[Any], keys: set[RunKey]) -> str:
     """Return the statement that locks these runs in the order of their keys."""
     if len(keys) > 1:
-        return cursor.mogrify(workflow_sql.LOCK, key_arguments(list(keys)))
+        return cursor.mogrify(Days.of_keys(keys).bind(workflow_sql.LOCK), key_arguments(list(keys)))
     (key,) = keys
     return cursor.mogrify(workflow_sql.LOCK_ONE, (key.partition, key.job_id, key.scheduled_at))
 
@@ -189,7 +192,7 @@ async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bo
 
     async def write(part: Sequence[Result]) -> dict[RunKey, bool]:
         return await task_writes.append(
-            conn, _workflow_tasks(part)[1], lease_arguments([r.lease for r in part])
+            conn, *_workflow_tasks(part), lease_arguments([r.lease for r in part])
         )
 
     async with session_settings(conn):
@@ -226,12 +229,14 @@ def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, An
     Most attempts need a short one; those that write more than the run's row need a long one.
     """
     _, row_only, with_more_rows = _by_statement(results)
-    statements = []
-    if row_only:
-        statements.append((sql.FINISH_ROW_ONLY, _end_arguments(row_only), row_only))
-    if with_more_rows:
-        statements.append((sql.FINISH, _finish_arguments(with_more_rows), with_more_rows))
-    return statements
+    return [
+        (days_of([result.lease for result in batch]).bind(statement), arguments(batch), batch)
+        for statement, arguments, batch in (
+            (attempts.FINISH_ROW_ONLY, _end_arguments, row_only),
+            (attempts.FINISH, _finish_arguments, with_more_rows),
+        )
+        if batch
+    ]
 
 
 def _by_statement(results: Sequence[Result]) -> tuple[list[Result], list[Result], list[Result]]:
@@ -301,6 +306,7 @@ def _finish_arguments(results: Sequence[Result]) -> dict[str, Any]:
         "poll_urls": [_text(r.poll_url) for r in results],
         "sent": [r.sent_secrets for r in results],
         "tracebacks": [r.traceback and json.dumps(r.traceback) for r in results],
+        "suspensions": array([r.suspension for r in results]),
         "out_n": [n for n, _ in outputs],
         "out_types": [_text(o.content_type) for _, o in outputs],
         "out_sizes": [o.size for _, o in outputs],

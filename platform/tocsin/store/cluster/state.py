@@ -40,15 +40,15 @@ CROSS JOIN LATERAL (
 ) t
 """
 
-# Indexes: runs_queued, runs_leased, runs_limited of each day. Cost: the rows of all runs that wait or run.
+# Indexes: runs_queued, runs_leased, runs_limited. Cost: the rows of all runs that wait or run.
 _RUNS = """
 SELECT tier, 'queued', count(*), extract(epoch FROM (SELECT clock_timestamp()) - min(fired_at))::float8
-FROM runs WHERE status = 'queued' AND partition_id = ANY(%(partitions)s) GROUP BY tier
+FROM live_runs WHERE status = 'queued' AND partition_id = ANY(%(partitions)s) GROUP BY tier
 UNION ALL
-SELECT tier, 'running', count(*), 0 FROM runs
+SELECT tier, 'running', count(*), 0 FROM live_runs
 WHERE status = 'running' AND partition_id = ANY(%(partitions)s) GROUP BY tier
 UNION ALL
-SELECT tier, 'waiting', count(*), 0 FROM runs
+SELECT tier, 'waiting', count(*), 0 FROM live_runs
 WHERE limited AND status = 'waiting' AND partition_id = ANY(%(partitions)s) GROUP BY tier
 """
 

@@ -14,7 +14,9 @@ from tocsin.ids import RunKey
 from tocsin.model.policy import WaitingRun
 from tocsin.store.concurrency import sql
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import queueing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,7 +101,7 @@ def states(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, HolderState
 
 def admit(conn: Connection, runs: Sequence[RunKey]) -> None:
     """Release these runs. A run that no longer waits is left unchanged."""
-    conn.execute(sql.ADMIT, arguments(runs))
+    conn.execute(Days.of_keys(runs).bind(queueing.ADMIT), arguments(runs))
     conn.execute(NOTIFY)
 
 

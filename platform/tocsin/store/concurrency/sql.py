@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from tocsin.model.status import WORKFLOW_PAUSED
 from tocsin.store.run_sql import accounts
 
 
@@ -54,44 +53,22 @@ CROSS JOIN LATERAL (
         AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause' OFFSET 0)
     ORDER BY {queue_order("q")} LIMIT %s
 ) q
-LEFT JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
+LEFT JOIN live_runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
 LEFT JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
 ORDER BY {queue_order("q")}
 """
 
-# Index: runs_pkey of the scheduled days, gate_queue_pkey. For runs with a permit: whether each has ended or waits for
+# Index: runs_pkey, gate_queue_pkey. For runs with a permit: whether each has ended or waits for
 # a resume, whether it is in the queue, and whether it is there for a retry.
 STATES = f"""
-SELECT k.job_id, k.scheduled_at, r.status IS NULL OR r.status IN ('succeeded', 'failed', 'cancelled', 'skipped')
-           OR r.reason IS NOT DISTINCT FROM 'job_paused'
-           OR (r.status = 'scheduled' AND r.reason = 'handed_over' AND r.error = '{WORKFLOW_PAUSED}') IS TRUE,
+SELECT k.job_id, k.scheduled_at,
+       (r.status IS NULL OR r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause') IS TRUE,
        q.job_id IS NOT NULL, q.job_id IS NOT NULL AND {accounts.HAS_BEGUN}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
-LEFT JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+LEFT JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
-_PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL OR {accounts.HAS_BEGUN} THEN NULL
-    WHEN right(g.limit_key, 1) = '/' THEN {accounts.wait("team_limit", "clock_timestamp()")}
-    ELSE {accounts.wait("limit", "clock_timestamp()")} END"""
-# Index: gate_queue_pkey, runs_pkey. The run gets a trigger that is due now, which the partition's owner fires like any other.
-ADMIT = f"""
-WITH gone AS (
-    DELETE FROM gate_queue q
-    USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
-    WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
-    RETURNING q.partition_id, q.job_id, q.scheduled_at, q.gate AS limit_key
-), freed AS (
-    UPDATE runs r SET status = 'scheduled', account = {accounts.appended(_PERMIT_WAIT)} FROM gone g
-    WHERE r.partition_id = g.partition_id AND r.job_id = g.job_id AND r.scheduled_at = g.scheduled_at
-      AND r.status IN ('waiting', 'scheduled') AND r.reason = 'limit'
-    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version,
-              r.attempt + (NOT r.limited OR {accounts.HAS_BEGUN})::int AS attempt
-)
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt, false
-FROM freed
-"""
 
 FORGET = """
 DELETE FROM gate_queue q

@@ -21,82 +21,17 @@ from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
 from tocsin.store.concurrency.sql import IS_ACTIVE
 from tocsin.store.edits import stopping
-from tocsin.store.edits.sql import LIVE_RUNS, LOCK_RUNS, SAME_JOB, SAME_RUN
 from tocsin.store.jobs.next_trigger import has_overlap_policy
-from tocsin.store.run_sql.accounts import HAS_BEGUN
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
-from tocsin.store.run_sql.routing import SEND_AGAIN
+from tocsin.store.schema.live_runs import days_of_jobs
 from tocsin.store.shards.arrays import array, json_text
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions.edits import ADMIT_AGAIN, EDITS, KEEP_TASKS, LOCKED_RUNS, RECALL
 from tocsin.workflows.exact_json import changed_body, task_with_body
-
-_KEY = "x.partition_id, x.job_id, x.scheduled_at"
-_EDITS = """edits AS MATERIALIZED (
-    SELECT * FROM jsonb_to_recordset(%s::jsonb)
-    AS e (partition_id int2, job_id uuid, was_workflow bool, is_other_kind bool, has_policy bool, task text)
-)"""
-_LIVE = f"""live AS MATERIALIZED (
-    SELECT r.*, e.was_workflow, e.is_other_kind, e.has_policy, e.task {LIVE_RUNS} {LOCK_RUNS}
-)"""
-
-# A poll needs the address and the headers of its call. A workflow reads its function and arguments from its history,
-# and a container is found by its name, so these need the old task only if the kind changes.
-_KEEP_TASKS = f"""
-WITH {_EDITS}, {_LIVE}, begun AS (
-    SELECT *, greatest(attempt, coalesce(past_attempts, 0) + 1) AS number FROM live r
-    WHERE status = 'running' OR poll_url IS NOT NULL OR is_other_kind AND CASE
-        WHEN was_workflow THEN EXISTS (SELECT FROM workflow_events x WHERE {SAME_RUN})
-                               OR EXISTS (SELECT FROM workflow_inbox x WHERE {SAME_RUN} AND kind = 'repair')
-        ELSE reason = 'handed_over' AND task_kind IN ('docker', 'kubernetes') END
-)
-UPDATE runs x SET begun_task = json_build_object('attempt', r.number, 'task', r.task::json) FROM begun r
-WHERE {SAME_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.number
-"""
-
-_SEND_AGAIN = f"WITH {_EDITS}, {_LIVE}, {SEND_AGAIN}"
-
-# Runs that were sent count for the new policy. The others become due again, and are admitted by the new policy or
-# limit. Runs of backfills count for no policy.
-_ADMIT_AGAIN = f"""
-WITH {_EDITS}, free_triggers AS MATERIALIZED (
-    SELECT {_KEY}, x.fire_at FROM edits e JOIN triggers x ON {SAME_JOB} AND x.kind = 'run'
-    FOR UPDATE OF x SKIP LOCKED
-), free_places AS MATERIALIZED (
-    SELECT {_KEY} FROM edits e JOIN gate_queue x ON {SAME_JOB} FOR UPDATE OF x SKIP LOCKED
-), {_LIVE}, judged AS MATERIALIZED (
-    SELECT r.partition_id, r.job_id, r.scheduled_at, r.job_version, coalesce(r.past_attempts, 0) AS past,
-           r.has_policy AND (r.limited OR r.origin <> 'backfill') AS counts, t.fire_at,
-           has_trigger AND t IS NULL AS is_busy,
-           CASE WHEN has_trigger THEN t IS NOT NULL AND r.attempt <= coalesce(r.past_attempts, 0) AND r.reason IS NULL
-                WHEN r.reason = 'limit'
-                THEN NOT {HAS_BEGUN} AND EXISTS (SELECT FROM free_places x WHERE {SAME_RUN})
-                ELSE r.status = 'waiting' END AS is_unsent
-    FROM live r LEFT JOIN LATERAL (SELECT x.fire_at FROM free_triggers x WHERE {SAME_RUN} LIMIT 1) t ON true,
-         LATERAL (SELECT EXISTS (SELECT FROM triggers x WHERE {SAME_RUN} AND kind = 'run') AS has_trigger) h
-), left_queue AS (
-    DELETE FROM gate_queue x USING judged r WHERE {SAME_RUN} AND r.is_unsent
-), changed_triggers AS (
-    UPDATE triggers x SET limited = r.counts, attempt = r.past + 1 FROM judged r
-    WHERE {SAME_RUN} AND x.fire_at = r.fire_at AND r.is_unsent
-), new_triggers AS (
-    INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, past + 1, counts FROM judged
-    WHERE is_unsent AND fire_at IS NULL ON CONFLICT DO NOTHING
-)
-UPDATE runs x SET limited = r.counts OR (x.limited AND r.is_busy),
-       status = CASE WHEN r.is_unsent THEN 'scheduled' ELSE x.status END,
-       reason = CASE WHEN NOT r.is_unsent THEN x.reason END,
-       attempt = CASE WHEN NOT r.is_unsent THEN x.attempt WHEN r.counts THEN 0 ELSE r.past END,
-       account = CASE WHEN NOT (r.is_unsent AND (x.status = 'waiting' OR x.reason = 'limit')) THEN x.account
-                      ELSE coalesce(x.account, '[]') || jsonb_build_object(
-                          'wait', CASE WHEN x.reason = 'limit' THEN 'limit' ELSE 'overlap' END,
-                          'until', clock_timestamp()) END
-FROM judged r WHERE {SAME_RUN}
-"""
 
 # With a rate, permits enforce the job's `max`, so its active runs take the first ones.
 _REQUEST_PERMITS = f"""
-WITH {_EDITS}, {_LIVE}
+WITH {EDITS}, {LOCKED_RUNS}
 INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
 SELECT partition_id, job_id, r.scheduled_at, j.namespace || '/' || j.gate
 FROM live r JOIN jobs j USING (partition_id, job_id) WHERE {IS_ACTIVE} ON CONFLICT DO NOTHING
@@ -160,15 +95,16 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
         stopping.hold(conn, paused)
     changed_runs = 0
     for statement, affected in (
-        (_KEEP_TASKS, [edit for edit in edits if edit.replaces_begun_task]),
+        (KEEP_TASKS, [edit for edit in edits if edit.replaces_begun_task]),
         # A worker that is claiming a run has read the old task, so that run is sent again too.
-        (_SEND_AGAIN, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
-        (_ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
+        (RECALL, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
+        (ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
         (_REQUEST_PERMITS, [edit for edit in edits if edit.adds_rate_to_queue]),
     ):
         if affected:
             rows = json_text([edit.row() for edit in affected])
-            changed_runs += conn.execute(statement.encode(), [rows]).rowcount
+            days = days_of_jobs(conn, [edit.job_id for edit in affected])
+            changed_runs += conn.execute(days.bind(statement), [rows]).rowcount
     if raised := [edit.job_id for edit in edits if edit.new.concurrency.max > edit.old.concurrency.max]:
         changed_runs += conn.execute(
             RELEASE_OF_JOBS, (array([*map(partition_of, raised)]), array(raised))

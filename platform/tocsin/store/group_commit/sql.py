@@ -2,7 +2,7 @@
 
 from tocsin.store.access.audit import COLUMNS
 from tocsin.store.jobs.sql import FIELDS, INSERTS
-from tocsin.store.runs import manual
+from tocsin.store.transitions.creation import START_PARTS
 from tocsin.store.workflows.sql import is_closing
 
 NOW = "SELECT clock_timestamp()"
@@ -40,7 +40,7 @@ WITH input AS MATERIALIZED (
            overlap <> 'allow' AS has_overlap_policy, NULL::timestamptz AS rerun_of, NULL::json AS task, delayed_to,
            namespace || '/' || concurrency_key AS limit_key, start_key
     FROM accepted WHERE workflow_kind = 'started'
-), {manual.INSERTS}, {_BINDINGS}, {_RECORDS}
+), {START_PARTS}, {_BINDINGS}, {_RECORDS}
 SELECT n FROM accepted
 """
 
@@ -61,7 +61,7 @@ WITH input AS MATERIALIZED (
     WHERE {_IS_USUAL}
     ORDER BY partition_id, job_id, scheduled_at, n
 ), accepted AS MATERIALIZED (
-    SELECT * FROM input i WHERE CASE WHEN {is_closing("i.partition_id", "i.job_id", "i.scheduled_at")} THEN false
+    SELECT * FROM input i WHERE CASE WHEN {is_closing("i.partition_id", "i.job_id", "i.scheduled_at", "ON_DAYS(r.scheduled_at)")} THEN false
                                      ELSE tell_workflow(partition_id, job_id, scheduled_at, kind, item, data) END
 ), {_RECORDS}
 SELECT n FROM accepted

@@ -23,6 +23,7 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.shards import wakeups
 from tocsin.store.shards.arrays import json_text
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, execute_long, session_settings
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows.starting import direct_queue
 from tocsin.workflows.exact_json import with_text
 
@@ -129,11 +130,12 @@ async def commit(conn: Connection, writes: Sequence[Write], now: datetime) -> li
                 key=key.scope, former_key=key.former, key_lock=key.lock, fingerprint=key.fingerprint.hex(),
                 status=item.response.status, headers=item.response.headers, body=item.response.body.decode(),
             )  # fmt: skip
+    days = Days.of_keys([write.run for write in writes if isinstance(write, Message)])
     crash_points.point("batch-prepared")
     try:
         async with session_settings(conn):
             rows = json_text([item.row for item in prepared.values()])
-            cursor = await execute_long(conn, writes[0].statement, {"rows": rows})
+            cursor = await execute_long(conn, days.bind(writes[0].statement), {"rows": rows})
     except psycopg.Error as error:
         if error.sqlstate is None or conn.closed:
             raise

@@ -7,9 +7,10 @@ short timeout and then again, because a waiting request blocks every writer of t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta
+from datetime import timedelta
 from typing import TypeVar
 
 import psycopg
@@ -20,6 +21,8 @@ from sqlalchemy import Table
 from tocsin.errors import TocsinError
 from tocsin.store.moves import sql
 from tocsin.store.schema import days
+from tocsin.store.shards.day_ranges import Days, all_windows
+from tocsin.store.transitions import details
 
 T = TypeVar("T")
 CUT = timedelta(minutes=10)  # runs that ended longer ago cannot be changed by a transaction still in progress
@@ -55,42 +58,66 @@ def copy_past(rows: Rows) -> str:
     assert row is not None
     cut = f"'{row[0].isoformat()}'::timestamptz"
     _make_days(rows)
-    for table in (table for table in sql.FENCED if table in sql.HISTORY or table.name in sql.APPENDED):
-        with rows.target.transaction():
-            rows.target.execute(sql.BYPASS)
+    for table in (table for table in sql.WHOLE if table.name in sql.APPENDED):
+        with _writing(rows.target):
             _copy(rows, table, cut=cut, past=True)
+    for window in all_windows(rows.source):
+        for table in sql.HISTORY:
+            with _writing(rows.target):
+                _copy(rows, table, window, cut=cut, past=True)
     return cut
 
 
 def copy_rest(rows: Rows, cut: str, grace: timedelta) -> None:
-    """Copy all remaining rows in one transaction of the target. The source's range must be fenced."""
+    """Copy all remaining rows: the history for a few days at a time, then the others. The range must be fenced."""
     _make_days(rows)
-    rows.source.execute(sql.RECENT_RUNS.format(cut=cut, **rows.range).encode())
-    with rows.target.transaction():
-        rows.target.execute(sql.BYPASS)
-        _forget_changed(rows)
+    windows = []
+    for window in all_windows(rows.source):
+        rows.source.execute(window.bind(sql.RECENT_RUNS).format(cut=cut, **rows.range).encode())
+        if rows.source.execute("SELECT FROM recent LIMIT 1").rowcount:
+            windows.append(window)
+            with _writing(rows.target):
+                _forget_changed(rows, window)
+                for table in sql.HISTORY:
+                    _copy(rows, table, window, cut=cut)
+    with _writing(rows.target):
+        _forget_expired_keys(rows)
         _copy_specs(rows)
-        for table in sql.FENCED:
+        for table in sql.WHOLE:
             _copy(rows, table, cut=cut)
         rows.target.execute(sql.SETTLE_PARTITIONS, rows.range)
-        rows.target.execute(sql.SETTLE_QUEUED, rows.range)
-        rows.target.execute(sql.SETTLE_RUNNING, {**rows.range, "grace": grace})
+    for window in windows:
+        with _writing(rows.target):
+            rows.target.execute(window.bind(details.SETTLE_QUEUED), rows.range)
+            rows.target.execute(window.bind(details.SETTLE_RUNNING), {**rows.range, "grace": grace})
 
 
-def _forget_changed(rows: Rows) -> None:
+@contextmanager
+def _writing(conn: Connection) -> Iterator[None]:
+    """Open a transaction that may write partitions which are fenced."""
+    with conn.transaction():
+        conn.execute(sql.BYPASS)
+        yield
+
+
+def _forget_changed(rows: Rows, window: Days) -> None:
     """Delete the target's rows that may have changed in the source since they were copied as past."""
     rows.target.execute(sql.EXPECT_RECENT)
     if _pipe(rows, sql.COPY_CHANGED, "COPY recent FROM STDIN"):
         rows.target.execute("ANALYZE recent")
         for table in sql.HISTORY:
-            rows.counts[table.name] -= rows.target.execute(sql.forget_recent(table).encode()).rowcount
+            rows.counts[table.name] -= rows.target.execute(window.bind(sql.forget_recent(table))).rowcount
+
+
+def _forget_expired_keys(rows: Rows) -> None:
     ((now,),) = rows.source.execute("SELECT clock_timestamp()").fetchall()
     expired = rows.target.execute(sql.FORGET_EXPIRED_KEYS, {**rows.range, "now": now})
     rows.counts["idempotency_keys"] -= expired.rowcount
 
 
-def _copy(rows: Rows, table: Table, *, cut: str, past: bool = False) -> None:
-    count = _pipe(rows, sql.copy_out(table, rows.first, rows.last, cut=cut, past=past), sql.copy_in(table))
+def _copy(rows: Rows, table: Table, window: Days | None = None, *, cut: str, past: bool = False) -> None:
+    copy_out = sql.copy_out(table, rows.first, rows.last, cut=cut, past=past)
+    count = _pipe(rows, window.bind(copy_out) if window else copy_out, sql.copy_in(table))
     rows.counts[table.name] = rows.counts.get(table.name, 0) + count
 
 
@@ -117,29 +144,17 @@ def _copy_specs(rows: Rows) -> None:
 
 def _make_days(rows: Rows) -> None:
     """Create every day partition in the target that the source has."""
-    days.ensure(rows.target, existing_days(rows.source))
-
-
-def existing_days(conn: Connection) -> set[date]:
-    """Return the days that have a partition of `runs`."""
-    partitions = conn.execute(
-        "SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = 'runs'::regclass"
-    )
-    return {
-        datetime.strptime(name.rpartition("_")[2], "%Y%m%d").replace(tzinfo=UTC).date()
-        for (name,) in partitions
-    }
+    days.ensure(rows.target, days.of_runs(rows.source))
 
 
 def clean(conn: Connection, first: int, last: int) -> int:
     """Delete every row of the range from a shard that no longer has it, in batches; return how many."""
-    daily = [f"{table.name}_{day:%Y%m%d}" for table in sql.HISTORY for day in sorted(existing_days(conn))]
+    daily = [f"{table.name}_{day:%Y%m%d}" for table in sql.HISTORY for day in sorted(days.of_runs(conn))]
     deleted = 0
     for physical in [*daily, *(table.name for table in sql.WHOLE)]:
         statement = sql.delete_batch(physical).encode()
         while True:
-            with conn.transaction():
-                conn.execute(sql.BYPASS)
+            with _writing(conn):
                 count = conn.execute(statement, {"first": first, "last": last, "limit": BATCH}).rowcount
             deleted += count
             if count < BATCH:

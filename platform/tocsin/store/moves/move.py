@@ -4,7 +4,7 @@
 2. The fence: the range's epochs are raised and its rows in `shard_moves` get a lease, in one transaction; triggers
    on the tables refuse writes while the lease lasts. Creating them waits for the writers in progress, so nothing
    changes after that. A thread renews the lease, and stops after `max_pause`.
-3. The rest is copied, in one transaction of the target.
+3. The rest is copied.
 4. The switch, one commit in the source, possible only while the lease lasts. Before it the source has the
    partitions, after it the target has them.
 5. The target is informed (`partition_locations.OPEN`); any process that learns of the switch does the same.

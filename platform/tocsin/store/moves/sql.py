@@ -86,15 +86,6 @@ UPDATE partitions SET owner = NULL, watermark = CASE
     WHEN watermark >= clock_timestamp() THEN clock_timestamp() - interval '1 second' ELSE watermark END
 WHERE partition_id BETWEEN %(first)s AND %(last)s
 """
-SETTLE_QUEUED = """
-UPDATE runs SET fired_at = clock_timestamp()
-WHERE partition_id BETWEEN %(first)s AND %(last)s AND status = 'queued' AND fired_at > clock_timestamp()
-"""
-SETTLE_RUNNING = """
-UPDATE runs SET lease_expires_at = clock_timestamp() + %(grace)s
-WHERE partition_id BETWEEN %(first)s AND %(last)s AND status = 'running'
-  AND lease_expires_at < clock_timestamp() + %(grace)s
-"""
 
 SPECS = """
 SELECT spec_id, spec FROM specs WHERE spec_id IN (
@@ -125,7 +116,7 @@ WHOLE: tuple[Table, ...] = (
     s.notices, s.notice_jobs, s.notice_cursors, s.delayed_tasks, s.delayed_revocations,
 )  # fmt: skip
 HISTORY: tuple[Table, ...] = (s.runs, s.attempts, s.run_outputs, s.run_logs, s.workflow_events)
-FENCED = (*WHOLE, *HISTORY)
+FENCED = (*WHOLE, *HISTORY)  # the triggers of `runs` keep `old_live_runs` in each shard
 
 # Tables of WHOLE whose rows do not change, with their time. Their old rows are copied before as well.
 APPENDED = {
@@ -139,20 +130,22 @@ _FINAL = ", ".join(f"'{status}'" for status in sorted(FINAL))
 _IN_RANGE = "partition_id BETWEEN {first} AND {last}"
 # `cut` is an SQL literal: a time of the source's clock, well before the copy began.
 _IS_PAST = f"status IN ({_FINAL}) AND finished_at < {{cut}}"
-# Under the fence: the runs to copy now. A redrive or a backfill may have changed one that was copied as past. After a
-# reset, a child has a history and an inbox before it has a run.
+# Under the fence: the runs of some days to copy now. A redrive or a backfill may have changed one that was copied as
+# past. After a reset, a child has a history and an inbox before it has a run.
 RECENT_RUNS = f"""
+DROP TABLE IF EXISTS pg_temp.recent;
 CREATE TEMPORARY TABLE recent AS
 SELECT {_KEY}, created_at < {{cut}} OR past_attempts IS NOT NULL AS may_be_copied
-FROM runs WHERE {_IN_RANGE} AND ({_IS_PAST}) IS NOT TRUE
+FROM runs WHERE {_IN_RANGE} AND ON_DAYS(scheduled_at) AND ({_IS_PAST}) IS NOT TRUE
 UNION
-SELECT {_KEY}, false FROM workflow_inbox i WHERE {_IN_RANGE} AND NOT EXISTS (
-    SELECT FROM runs r WHERE (r.partition_id, r.job_id, r.scheduled_at) = (i.partition_id, i.job_id, i.scheduled_at));
+SELECT {_KEY}, false FROM workflow_inbox i WHERE {_IN_RANGE} AND ON_DAYS(scheduled_at) AND NOT EXISTS (
+    SELECT FROM runs r WHERE (r.partition_id, r.job_id, r.scheduled_at) = (i.partition_id, i.job_id, i.scheduled_at)
+      AND ON_DAYS(r.scheduled_at));
 ANALYZE recent
 """
 # Only these few go to the target, so that it finds their rows by key and does not read its history.
 COPY_CHANGED = f"COPY (SELECT {_KEY} FROM recent WHERE may_be_copied) TO STDOUT"
-EXPECT_RECENT = f"CREATE TEMPORARY TABLE recent ON COMMIT DROP AS SELECT {_KEY} FROM runs LIMIT 0"
+EXPECT_RECENT = f"CREATE TEMPORARY TABLE recent ON COMMIT DROP AS SELECT {_KEY} FROM dead_runs LIMIT 0"
 # In the target: an expired key may have been used again. `now` is of the source. Index: idempotency_keys_age.
 FORGET_EXPIRED_KEYS = f"""
 DELETE FROM idempotency_keys
@@ -162,12 +155,14 @@ WHERE partition_id BETWEEN %(first)s AND %(last)s AND created_at < %(now)s - int
 
 def forget_recent(table: Table) -> str:
     """Return the statement that deletes the target's rows of the runs in `recent`."""
-    return f"DELETE FROM {table.name} WHERE ({_KEY}) IN (TABLE recent)"
+    return f"DELETE FROM {table.name} WHERE ({_KEY}) IN (TABLE recent) AND ON_DAYS(scheduled_at)"
 
 
 def copy_out(table: Table, first: int, last: int, *, cut: str, past: bool) -> str:
     """Return the COPY for a table's rows of the range: the `past` before the fence, or the rest under it."""
     in_range = _IN_RANGE.format(first=first, last=last)
+    if table in HISTORY:
+        in_range += " AND ON_DAYS(scheduled_at)"
     rows = f"{table.name} WHERE {in_range}"
     if table.name in APPENDED:
         rows += f" AND {APPENDED[table.name]} {'<' if past else '>='} {cut}"

@@ -7,6 +7,7 @@ from typing import Any
 from psycopg import Connection
 
 from tocsin.ids import RunKey
+from tocsin.store.shards.arrays import run_arguments
 
 _OF_RUN = "partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s"
 _LATER_TRIGGER = f"triggers WHERE {_OF_RUN} AND kind = 'run' AND fire_at > clock_timestamp()"
@@ -30,5 +31,4 @@ WHERE {_OF_RUN} AND t.fire_at = later.fire_at AND (later.attempt > run.attempt O
 
 def end(conn: Connection[Any], key: RunKey) -> bool:
     """Make the next attempt due; return False if the run does not wait for one."""
-    arguments = {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at}
-    return conn.execute(_END.encode(), arguments).rowcount > 0
+    return conn.execute(_END.encode(), run_arguments(key)).rowcount > 0

@@ -16,14 +16,18 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, and_, case, delete, event, exists, func, select, update
+from sqlalchemy import Connection, Row, and_, delete, event, exists, func, select
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of
-from tocsin.model.status import FINAL, LIVE, NOT_STOPPED, Reason, RunStatus, TriggerKind
+from tocsin.model.status import FINAL, LIVE, Reason, RunStatus, Suspension, TriggerKind
 from tocsin.store.runs.manual import key_of, put_run_trigger
-from tocsin.store.schema.tables import jobs, runs, triggers
-from tocsin.store.shards.transactions import StaleReadError, database_now
+from tocsin.store.schema.live_runs import days_of_jobs
+from tocsin.store.schema.tables import jobs, live_runs, runs, triggers
+from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.shards.transactions import StaleReadError, database_now, driver
+from tocsin.store.transitions.cancellation import CANCEL, REQUEST_CANCEL
 from tocsin.telemetry.metrics import run_ended
 
 
@@ -38,7 +42,6 @@ def count_ended(conn: Connection, ended: Sequence[tuple[str, str, str]]) -> None
         event.listen(conn, "commit", committed, once=True)
 
 
-_IS_AT_TARGET = runs.c.lease_owner.startswith("callback:") | runs.c.poll_url.is_not(None)
 _HELD = (RunStatus.SCHEDULED, RunStatus.WAITING, RunStatus.QUEUED)
 
 
@@ -96,15 +99,16 @@ def _cancel(
 ) -> tuple[CancelCounts, Sequence[Any]]:
     locked_triggers = lock_run_triggers(conn, job_id, scheduled_at)
     condition = and_(runs.c.partition_id == partition_of(job_id), runs.c.job_id == job_id)
-    condition = and_(
-        condition,
-        runs.c.status.in_(sorted(LIVE)) if scheduled_at is None else runs.c.scheduled_at == scheduled_at,
-    )
+    if scheduled_at is None:
+        days = days_of_jobs(driver(conn), [job_id])
+        condition &= runs.c.status.in_(sorted(LIVE)) & days.clause(runs.c.scheduled_at)
+    else:
+        condition &= runs.c.scheduled_at == scheduled_at
     statement = select(
         runs.c.scheduled_at,
         runs.c.status,
         runs.c.limited.label("has_overlap_policy"),
-        runs.c.lease_owner,
+        runs.c.suspension,
         runs.c.task_kind,
     ).where(condition)
     has_overlap_policy = any(row.has_overlap_policy for row in conn.execute(statement))
@@ -139,7 +143,7 @@ def _cancel(
 
 
 def _waits_for_callback(row: Any) -> bool:
-    return row.status == RunStatus.RUNNING and str(row.lease_owner).startswith("callback:")
+    return bool(row.suspension == Suspension.CALLBACK)
 
 
 def _is_workflow_task(row: Any) -> bool:
@@ -153,62 +157,41 @@ def _key(trigger: Row[Any]) -> tuple[datetime, datetime]:
 def _end(conn: Connection, job_id: UUID, times: list[datetime], reason: Reason, message: str) -> None:
     if not times:
         return
-    conn.execute(
-        update(runs)
-        .where(
-            runs.c.partition_id == partition_of(job_id),
-            runs.c.job_id == job_id,
-            runs.c.scheduled_at.in_(times),
-            runs.c.status.in_([*_HELD, RunStatus.RUNNING]),  # all are locked
-        )
-        .values(
-            status=str(RunStatus.CANCELLED),
-            reason=str(reason),
-            error=case((_IS_AT_TARGET, f"{message}; {NOT_STOPPED}"), else_=message),
-            cancel_requested=True,
-            finished_at=database_now(conn),
-            lease_token=None,
-            lease_expires_at=None,
-            deadline_at=None,
-            sent_secrets=None,
-        )
-    )
+    _change(conn, CANCEL, job_id, times, reason=str(reason), error=message)
     conn.execute(delete(triggers).where(_run_triggers(job_id, None), triggers.c.scheduled_at.in_(times)))
 
 
 def _request_cancel(conn: Connection, job_id: UUID, times: list[datetime]) -> None:
     if not times:
         return
-    conn.execute(
-        update(runs)
-        .where(
-            runs.c.partition_id == partition_of(job_id),
-            runs.c.job_id == job_id,
-            runs.c.scheduled_at.in_(times),
-            runs.c.status == str(RunStatus.RUNNING),
-        )
-        .values(cancel_requested=True)
-    )
+    _change(conn, REQUEST_CANCEL, job_id, times)
     for scheduled_at in times:
         conn.execute(select(func.pg_notify("tocsin_cancel", str(key_of(job_id, scheduled_at)))))
 
 
+def _change(conn: Connection, statement: str, job_id: UUID, times: list[datetime], **values: str) -> None:
+    arguments = {"partition": partition_of(job_id), "job": job_id, "times": array(times), **values}
+    conn.exec_driver_sql(Days.of(times).bind(statement), arguments)
+
+
 def release_next(conn: Connection, job_id: UUID) -> RunKey | None:
-    """Give the oldest waiting run a trigger; the job row must be locked. Index: runs_limited of each day.
+    """Give the oldest waiting run a trigger; the job row must be locked. Index: runs_limited.
 
     One too many does no harm: the node does not admit the run, and it keeps waiting.
     """
-    released = exists().where(_run_triggers(job_id, None), triggers.c.scheduled_at == runs.c.scheduled_at)
+    released = exists().where(
+        _run_triggers(job_id, None), triggers.c.scheduled_at == live_runs.c.scheduled_at
+    )
     row = conn.execute(
-        select(runs.c.scheduled_at, runs.c.job_version)
+        select(live_runs.c.scheduled_at, live_runs.c.job_version)
         .where(
-            runs.c.partition_id == partition_of(job_id),
-            runs.c.job_id == job_id,
-            runs.c.limited,
-            runs.c.status == str(RunStatus.WAITING),
+            live_runs.c.partition_id == partition_of(job_id),
+            live_runs.c.job_id == job_id,
+            live_runs.c.limited,
+            live_runs.c.status == str(RunStatus.WAITING),
             ~released,
         )
-        .order_by(runs.c.scheduled_at)
+        .order_by(live_runs.c.scheduled_at)
         .limit(1)
     ).first()
     if row is None:

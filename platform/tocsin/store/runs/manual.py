@@ -25,49 +25,14 @@ from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, partition_of, run_id
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
 from tocsin.store.jobs import JobRef, records
-from tocsin.store.run_sql import accounts
 from tocsin.store.runs import sql
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import jobs, runs, triggers
-from tocsin.store.shards.arrays import key_arguments
+from tocsin.store.shards.arrays import key_arguments, run_arguments
 from tocsin.store.shards.transactions import driver
-from tocsin.store.shards.wakeups import START_CHANNEL, WORKERS_FIRST
+from tocsin.store.shards.wakeups import WORKERS_FIRST
+from tocsin.store.transitions import creation, details
 
-# Inserts the rows of `new_run`, at most one for each job; `started` has those whose scheduled time was free. A run
-# with a `limit_key` joins the queue of its limit here: nodes fire partitions in any order, so a later start could
-# overtake it. `store/group_commit` shares this part. Index: runs_pkey of the day.
-INSERTS = f"""
-run AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      limited, created_at, rerun_of, changed_task, start_key, reason, account)
-    SELECT partition_id, job_id, scheduled_at, 'scheduled', origin, 0, version, tier, task_kind, has_overlap_policy,
-           at, rerun_of, task, start_key, CASE WHEN limit_key IS NOT NULL AND delayed_to IS NULL THEN 'limit' END,
-           {accounts.delay("delayed_to")}
-    FROM new_run ON CONFLICT DO NOTHING RETURNING job_id
-), started AS MATERIALIZED (
-    SELECT *, limit_key IS NOT NULL AND delayed_to IS NULL AS is_queued
-    FROM new_run WHERE (job_id IN (SELECT job_id FROM run)) IS TRUE
-), run_trigger AS (
-    INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, coalesce(delayed_to, at), job_id, scheduled_at, 'run', version, 1, has_overlap_policy
-    FROM started WHERE NOT is_queued
-), queued AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-    SELECT partition_id, job_id, scheduled_at, limit_key FROM started WHERE is_queued
-)"""
-# One statement, because callers wait for the run to start: the run, its trigger, and the notifications for the
-# partition's owner and for workers. Returns nothing if a run already has this scheduled time.
-_START = f"""
-WITH new_run (partition_id, job_id, scheduled_at, at, origin, version, tier, task_kind, has_overlap_policy, rerun_of,
-              task, delayed_to, limit_key, start_key) AS (
-    VALUES (%(partition)s, %(job)s, %(scheduled_at)s, %(now)s, %(origin)s, %(version)s, %(tier)s, %(kind)s,
-            %(has_overlap_policy)s, %(rerun_of)s::timestamptz, %(task)s::json,
-            %(delayed_to)s::timestamptz, %(limit_key)s::text, NULL::text)
-), {INSERTS}
-SELECT pg_notify('tocsin', %(hint)s),
-       CASE WHEN %(start)s::text IS NOT NULL THEN pg_notify('{START_CHANNEL}', %(start)s) END
-FROM started
-"""
 _STEP = timedelta(microseconds=1)
 _TRIES = 100
 ChangeTask = Callable[[dict[str, Any]], dict[str, Any]]
@@ -157,10 +122,12 @@ def rerun(
         document = records.get(conn, ref).document
         task = change(document if task is None else {**document, "task": task})
     new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
-    if keeps_time:
-        conn.execute(runs.update().where(run_condition(new)).values(kept_time=task_time(run)))
-    if run.upstreams is not None:
-        conn.execute(runs.update().where(run_condition(new)).values(upstreams=run.upstreams))
+    if keeps_time or run.upstreams is not None:
+        inherited = {
+            "kept_time": task_time(run) if keeps_time else None,
+            "upstreams": None if run.upstreams is None else json.dumps(run.upstreams),
+        }
+        driver(conn).execute(details.INHERIT, run_arguments(new) | inherited)
     # The new run takes over a workflow's ID, and with it the failure; but only a repair takes over a scheduled time.
     if run.task_kind == WORKFLOW and (may_be_live or not _is_of_schedule(conn, run)):
         driver(conn).execute(sql.FORGET_DEAD, key_arguments([key]))
@@ -267,7 +234,7 @@ def _put(
         "delayed_to": scheduled_at + delay if delay else None, "limit_key": limit_key,
         "hint": WORKERS_FIRST if queue else str(key.partition), "start": f"{queue} {key}" if queue else None,
     }  # fmt: skip
-    inserted = conn.exec_driver_sql(_START, row).first()
+    inserted = conn.exec_driver_sql(creation.START, row).first()
     return key if inserted else None
 
 

@@ -23,7 +23,9 @@ from typing import cast
 import psycopg
 from psycopg import Connection
 
+from tocsin.store.schema import last_runs
 from tocsin.store.schema.kept_runs import LATE, KeptRuns
+from tocsin.store.shards.arrays import key_arguments
 
 log = logging.getLogger(__name__)
 # The tables that `tables` partitions by day.
@@ -65,6 +67,7 @@ WHERE oid = 'runs'::regclass AND NOT pg_has_role(relowner, 'USAGE')
 _FORGET_FAILURES = """
 DELETE FROM dead_runs
 WHERE failed_at < %(oldest)s::timestamp AT TIME ZONE 'UTC' AND (scheduled_at AT TIME ZONE 'UTC')::date = %(day)s
+  AND (job_id, scheduled_at) NOT IN (SELECT * FROM unnest(%(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]))
 """
 _DETACHED = """
 SELECT c.oid::regclass::text FROM pg_description d JOIN pg_class c ON c.oid = d.objoid
@@ -213,13 +216,14 @@ def drop_before(connection: Connection, oldest: date) -> list[date]:
 def _expire(connection: Connection, day: date, tables: Sequence[str], oldest: date) -> bool:
     """Drop these tables of the day and return True, or reduce them to the runs that are kept."""
     remaining = set(tables)
+    last = last_runs.of_day(connection, day) if "runs" in tables else []
     for group in reversed(_groups(connection, tables)):  # `runs` last, which shows what is kept
         with _without_moves(connection) as is_allowed:
             if not is_allowed:
                 break
             # First, so that no run is redriven while it is being removed.
-            connection.execute(_FORGET_FAILURES, {"day": day, "oldest": oldest})
-            if "runs" not in tables or not (kept := KeptRuns(connection, day, oldest)).count:
+            connection.execute(_FORGET_FAILURES, key_arguments(last) | {"day": day, "oldest": oldest})
+            if "runs" not in tables or not (kept := KeptRuns(connection, day, oldest, last)).count:
                 _drop_tables(connection, day, group)
                 remaining -= set(group)
             else:

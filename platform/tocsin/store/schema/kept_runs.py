@@ -1,23 +1,28 @@
 """Runs that outlive their day partition, and removal of all other rows of that day.
 
-A run is kept for the retention after its end. A workflow, its activities and its children are kept together, until
-the retention of the last of them is over; those of its deleted chapters only for their own retention. Partial indexes
-find these runs without reading the day.
+A run is kept for the retention after its end, or as one of the `last_runs`. A workflow, its activities and its
+children are kept together, until the retention of the last of them is over; those of its deleted chapters only for
+their own retention. Partial indexes find these runs without reading the day.
 
 If few rows are kept, a table of the day is truncated and they are written back, in one transaction. That returns its
 space, and locks only this table, for a time that does not depend on the number of removed rows. Otherwise the other
 rows are deleted in batches, and the space is returned later, when few are left.
 
-Weakness: a statement that reads all days waits for such a transaction.
+Weakness: a statement that reads this day waits for such a transaction.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import date, timedelta
 from typing import Any
 
 from psycopg import Connection
 from psycopg.pq import TransactionStatus
+
+from tocsin.ids import RunKey
+from tocsin.store.schema.last_runs import of_day as last_runs_of
+from tocsin.store.shards.arrays import key_arguments
 
 # Runs that end sooner after their scheduled time are not in the index `runs_late`: days are kept this much longer.
 LATE = timedelta(hours=1)
@@ -49,6 +54,11 @@ _KEPT = f"""
 WITH RECURSIVE ancestors AS (
     SELECT {_RUN}, {_PARENT} FROM runs WHERE {_NEARBY} AND ({_IN_RETENTION} OR {{also}})
     UNION
+    SELECT r.* FROM unnest({{last_runs}}) AS k (part, job, at) CROSS JOIN LATERAL (
+        SELECT {_RUN}, {_PARENT} FROM runs
+        WHERE partition_id = k.part AND job_id = k.job AND scheduled_at = k.at AND {_NEARBY} LIMIT 1
+    ) r
+    UNION
     SELECT r.* FROM ancestors a CROSS JOIN LATERAL (
         SELECT {_RUN}, {_PARENT} FROM runs
         WHERE partition_id = a.partition_id AND job_id = (a.parent ->> 'job')::uuid
@@ -76,10 +86,16 @@ def _times(day: date, oldest: date) -> dict[str, str]:
     return {name: f"'{value} 00:00+00'::timestamptz" for name, value in days.items()}
 
 
+def _kept_sql(day: date, oldest: date, last_runs: Sequence[RunKey], also: str = "false") -> str:
+    arrays = "'{partitions}'::int2[], '{jobs}'::uuid[], '{scheduled_times}'::timestamptz[]"
+    return _KEPT.format(also=also, last_runs=arrays.format(**key_arguments(last_runs)), **_times(day, oldest))
+
+
 def is_overdue(connection: Connection, day: date, oldest: date) -> bool:
     """Return whether the day should have been dropped, or has runs that should have been removed."""
+    kept = _kept_sql(day, oldest, last_runs_of(connection, day))
     ((overdue,),) = connection.execute(
-        f"WITH kept AS MATERIALIZED ({_KEPT.format(also='false', **_times(day, oldest))})"
+        f"WITH kept AS MATERIALIZED ({kept})"
         f" SELECT NOT EXISTS (SELECT FROM kept) OR EXISTS (SELECT FROM runs_{day:%Y%m%d} x"
         f" WHERE NOT EXISTS (SELECT FROM kept k WHERE {_SAME_RUN}))"
     ).fetchall()
@@ -92,10 +108,18 @@ class KeptRuns:
     With `resettable`, failed and cancelled workflows count whenever they ended.
     """
 
-    def __init__(self, connection: Connection, day: date, oldest: date, *, resettable: bool = False) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        day: date,
+        oldest: date,
+        last_runs: Sequence[RunKey] = (),
+        *,
+        resettable: bool = False,
+    ) -> None:
         self._connection, self._runs = connection, f"runs_{day:%Y%m%d}"
         self._in_retention = _IN_RETENTION.format(**_times(day, oldest))
-        kept = _KEPT.format(also=_RESETTABLE if resettable else "false", **_times(day, oldest))
+        kept = _kept_sql(day, oldest, last_runs, _RESETTABLE if resettable else "false")
         connection.execute("DROP TABLE IF EXISTS pg_temp.kept")
         lifetime = "" if connection.info.transaction_status == TransactionStatus.IDLE else "ON COMMIT DROP"
         self.count = connection.execute(f"CREATE TEMPORARY TABLE kept {lifetime} AS {kept}").rowcount

@@ -27,10 +27,12 @@ from psycopg import Connection
 
 from tocsin.ids import partition_of
 from tocsin.store.schema import days
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.kept_runs import IS_LIVE_SQL
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import Days
 
+# Index: old_live_runs_queued, old_live_runs_leased, old_live_runs_limited, old_live_runs_times and
+# old_live_runs_workflows serve the readers of the view.
 # The columns of `runs` that the view has. `own` lacks later changes, which concern only the task's arguments.
 COLUMNS = (
     "partition_id", "job_id", "scheduled_at", "status", "origin", "attempt", "job_version", "tier", "task_kind",

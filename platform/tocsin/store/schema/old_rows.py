@@ -6,13 +6,17 @@ docs/operation/maintenance.md has the same for operators.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from datetime import timedelta
+from collections.abc import Collection, Iterable, Iterator
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from psycopg import Connection
 
+from tocsin.ids import partition_of
+from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import transaction
+from tocsin.store.shards.day_ranges import CHILDREN_SPAN, MAX_DAYS, Days, scan
 
 RETENTION = timedelta(hours=24)  # of idempotency keys
 LEVEL_DAYS = 400  # a year and a month, to compare a month with that of the year before
@@ -30,6 +34,8 @@ class Rule(NamedTuple):
     # Waits for transactions that may be about to refer to the rows; the condition is checked again afterwards.
     lock: str = ""
     is_partitioned: bool = True
+    # A further condition, which reads `runs` around the scheduled time of `x`; it is checked for a few days at a time.
+    of_run: str = ""
 
 
 def _without(table: str, condition: str = "true") -> str:
@@ -41,14 +47,15 @@ def _without(table: str, condition: str = "true") -> str:
 
 
 def _jobs(condition: str) -> Rule:
+    """Return the rule for jobs without runs. `purge` searches the old days, and the condition finds a new run."""
     return Rule(
         "jobs",
-        f"{condition} AND {_without('runs')}",
+        f"{condition} AND {_without('live_runs')} AND {_without('runs', 'o.scheduled_at >= live_horizon()')}",
         "SELECT FROM jobs WHERE ctid = ANY(%(rows)s::tid[]) FOR UPDATE",
     )
 
 
-_SAME_RUN = "o.scheduled_at = x.scheduled_at"
+_SAME_RUN = "o.scheduled_at = x.scheduled_at AND ON_DAYS(o.scheduled_at)"
 # In this order: what refers to a spec goes before it. Each names the index that finds its rows, or is a small table.
 RULES: dict[str, Rule] = {
     # idempotency_keys_age
@@ -74,7 +81,7 @@ RULES: dict[str, Rule] = {
     "breaches": Rule("breaches", "created_at < %(retention)s"),
     "level_days": Rule("level_days", "day < %(levels)s"),
     # dead_runs_newest. Most go with their day; these are left by older releases.
-    "dead_runs": Rule("dead_runs", f"failed_at < %(retention)s AND {_without('runs', _SAME_RUN)}"),
+    "dead_runs": Rule("dead_runs", "failed_at < %(retention)s", of_run=_without("runs", _SAME_RUN)),
     # A period has at most two years.
     "old_failures": Rule("old_failures", "scheduled_at < %(history)s - interval '731 days'"),
     # gaps_last. `after` needs a job's newest gap, and the newest one that the schedule did not exclude.
@@ -89,16 +96,16 @@ RULES: dict[str, Rule] = {
     # Answers that no client has read, and unanswered queries to workflows that have ended.
     "answers": Rule(
         "workflow_inbox",
-        "at < %(now)s - interval '1 hour' AND (answer IS NOT NULL OR kind = 'query' AND NOT "
-        + _without("runs", f"{_SAME_RUN} AND o.finished_at IS NOT NULL")
-        + ")",
+        "at < %(now)s - interval '1 hour' AND (answer IS NOT NULL OR kind = 'query')",
+        of_run="answer IS NOT NULL OR NOT " + _without("runs", f"{_SAME_RUN} AND o.finished_at IS NOT NULL"),
     ),
     # A reset needs the messages as long as the run exists. A child has an inbox before it has a run, and the time of
     # its parent plus microseconds.
     "inboxes": Rule(
         "workflow_inbox",
-        "scheduled_at < %(history)s AND NOT EXISTS (SELECT FROM runs o WHERE o.partition_id = x.partition_id"
-        " AND o.task_kind = 'workflow'"
+        "scheduled_at < %(history)s",
+        of_run="NOT EXISTS (SELECT FROM runs o WHERE o.partition_id = x.partition_id"
+        " AND o.task_kind = 'workflow' AND ON_DAYS(o.scheduled_at)"
         " AND o.scheduled_at BETWEEN x.scheduled_at - interval '1 hour' AND x.scheduled_at)",
     ),
     # Only notices with an undelivered message: the notifier deletes the others when they have ended.
@@ -161,6 +168,13 @@ _WITH_JOB_SQL = "".join(
     " WHERE o.partition_id = old.partition_id AND o.job_id = old.job_id)"
     for table in WITH_JOB
 )
+_DAY = "date_trunc('day', x.scheduled_at, 'UTC')"
+# Index: runs_pkey. Cost: a probe for each job and day.
+_WITH_RUNS = """
+SELECT k.job_id FROM unnest(%s::int2[], %s::uuid[]) AS k (partition_id, job_id) WHERE EXISTS (
+    SELECT FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
+      AND ON_DAYS(r.scheduled_at) OFFSET 0)
+"""
 # Index: upstream_uses_name, jobs_pkey.
 _UPSTREAM_NAMES = """
 SELECT DISTINCT u.namespace || '/' || u.name FROM upstream_uses u JOIN jobs j USING (partition_id, job_id)
@@ -189,23 +203,63 @@ def upstream_names(conn: Connection) -> list[str]:
     return [name for (name,) in conn.execute(_UPSTREAM_NAMES)]
 
 
+def jobs_without_runs(conn: Connection, job_ids: Iterable[UUID], low: datetime | None = None) -> set[UUID]:
+    """Return those of the jobs that have no run, or none from the day of `low` on."""
+    remaining = set(job_ids)
+
+    def read(days: Days) -> list[set[UUID]]:
+        jobs = [*remaining]
+        rows = conn.execute(
+            days.bind(_WITH_RUNS), (array([*map(partition_of, jobs)]), array(jobs)), prepare=False
+        )
+        return [{job_id for (job_id,) in rows}]
+
+    for with_runs in scan(conn, read, low=low) if remaining else ():
+        remaining -= with_runs
+        if not remaining:
+            break
+    return remaining
+
+
 def purge(conn: Connection, rule: Rule, parameters: dict[str, Any]) -> Iterator[int]:
     """Delete all expired rows of a rule, and yield their number after each transaction."""
     condition = f"{rule.condition} AND {_NOT_MOVING}" if rule.is_partitioned else rule.condition
-    search = f"SELECT ctid FROM {rule.table} x WHERE {condition} LIMIT {MAX_SELECTED}"
+    if not rule.of_run:
+        yield from _purge(conn, rule, condition, parameters)
+        return
+    search = f"SELECT DISTINCT {_DAY} FROM {rule.table} x WHERE {condition} ORDER BY 1"
+    all_days = [day for (day,) in conn.execute(search, parameters, prepare=False)]
+    for first in range(0, len(all_days), MAX_DAYS):
+        days = all_days[first : first + MAX_DAYS]
+        of_run = Days.of([*days, *(day - CHILDREN_SPAN for day in days)]).bind(rule.of_run)
+        on_days = f"{condition} AND {_DAY} = ANY(%(days)s) AND ({of_run})"
+        yield from _purge(conn, rule, on_days, parameters | {"days": days})
+
+
+def _purge(conn: Connection, rule: Rule, condition: str, parameters: dict[str, Any]) -> Iterator[int]:
+    is_of_jobs = rule.table == "jobs"
+    search = f"SELECT ctid, {'job_id' if is_of_jobs else 'NULL'} FROM {rule.table} x WHERE {condition}"
     # `OFFSET 0` keeps the planner from searching by the condition's index again.
     rows = f"(SELECT ctid, * FROM {rule.table} WHERE ctid = ANY(%(rows)s::tid[]) OFFSET 0)"
     delete = f"DELETE FROM {rule.table} WHERE ctid = ANY(ARRAY(SELECT ctid FROM {rows} x WHERE {condition}))"
-    if rule.table == "jobs":
+    if is_of_jobs:
         delete = f"WITH old AS ({delete} RETURNING partition_id, job_id){_WITH_JOB_SQL} SELECT FROM old"
+    kept = 0  # jobs with old runs, which each search finds again
     while True:
-        expired = [ctid for (ctid,) in conn.execute(search, parameters, prepare=False)]
+        expired = conn.execute(
+            f"{search} LIMIT {MAX_SELECTED} OFFSET {kept}", parameters, prepare=False
+        ).fetchall()
         for first in range(0, len(expired), BATCH):
-            batch = parameters | {"rows": expired[first : first + BATCH]}
+            batch = expired[first : first + BATCH]
+            if is_of_jobs:
+                job_ids = jobs_without_runs(conn, (job_id for _, job_id in batch))
+                kept += len(batch) - len(job_ids)
+                batch = [row for row in batch if row[1] in job_ids]
+            arguments = parameters | {"rows": [ctid for ctid, _ in batch]}
             with transaction(conn):
                 if rule.lock:
-                    conn.execute(rule.lock, batch, prepare=False)
-                deleted = conn.execute(delete, batch, prepare=False).rowcount
+                    conn.execute(rule.lock, arguments, prepare=False)
+                deleted = conn.execute(delete, arguments, prepare=False).rowcount
             yield deleted
         if len(expired) < MAX_SELECTED:
             return

@@ -39,14 +39,16 @@ def bytes_array(contents: Iterable[bytes | None]) -> str:
 
 def key_arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
     """Return the arguments that identify runs."""
-    times = [key.scheduled_at for key in keys]
     return {
         "partitions": array([key.partition for key in keys]),
         "jobs": array([key.job_id for key in keys]),
-        "scheduled_times": array(times),
-        "low": min(times),
-        "high": max(times),
+        "scheduled_times": array([key.scheduled_at for key in keys]),
     }
+
+
+def run_arguments(key: RunKey) -> dict[str, Any]:
+    """Return the arguments that identify one run."""
+    return {"partition": key.partition, "job": key.job_id, "at": key.scheduled_at}
 
 
 def json_text(value: Any) -> str:

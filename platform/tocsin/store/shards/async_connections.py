@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
-from functools import cache
+from functools import lru_cache
 from typing import Any, Self
 
 import msgspec
@@ -128,7 +128,7 @@ async def execute_long(
         return await cursor.execute(text, [arguments[name] for name in names])
 
 
-@cache
+@lru_cache(256)  # the text of a statement changes with its days
 def _numbered(statement: str) -> tuple[bytes, list[str]]:
     """Return the statement with the placeholders of PostgreSQL, and the names of its arguments."""
     names = list(dict.fromkeys(re.findall(r"%\((\w+)\)s", statement)))

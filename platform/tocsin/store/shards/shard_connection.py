@@ -24,7 +24,9 @@ from weakref import WeakSet, WeakValueDictionary
 import psycopg
 
 from tocsin.errors import ShardUnavailableError
+from tocsin.ids import RunKey
 from tocsin.store.shards.async_connections import Connection, connect, tuning_with
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.pool import POLL_SECONDS, Pool
 
 logger = logging.getLogger(__name__)
@@ -169,11 +171,17 @@ class Batches(Generic[T, R]):
     """Batches of the calls that arrive while a statement is running.
 
     `work` receives the items of a batch and returns one result for each. If the database rejects the data of a batch,
-    its calls are repeated one by one, so that one does not fail the others.
+    its calls are repeated one by one, so that one does not fail the others. With `key_of`, which returns the run of
+    an item, a batch has only a few days.
     """
 
-    def __init__(self, work: Callable[[Sequence[T]], Awaitable[Sequence[R]]], size: int = 200) -> None:
-        self._work, self._size = work, size
+    def __init__(
+        self,
+        work: Callable[[Sequence[T]], Awaitable[Sequence[R]]],
+        size: int = 200,
+        key_of: Callable[[T], RunKey] | None = None,
+    ) -> None:
+        self._work, self._size, self._key_of = work, size, key_of
         self._waiting: deque[tuple[T, asyncio.Future[R]]] = deque()
         self._task: asyncio.Task[None] | None = None
 
@@ -192,7 +200,14 @@ class Batches(Generic[T, R]):
     async def _run(self) -> None:
         while self._waiting:
             batch = [self._waiting.popleft() for _ in range(min(self._size, len(self._waiting)))]
-            await self._do([pair for pair in batch if not pair[1].done()])
+            for group in self._groups(batch):
+                await self._do([pair for pair in group if not pair[1].done()])
+
+    def _groups(
+        self, batch: Sequence[tuple[T, asyncio.Future[R]]]
+    ) -> list[Sequence[tuple[T, asyncio.Future[R]]]]:
+        key_of = self._key_of
+        return [batch] if key_of is None else groups(batch, lambda pair: key_of(pair[0]))
 
     async def _do(self, batch: Sequence[tuple[T, asyncio.Future[R]]]) -> None:
         if not batch:

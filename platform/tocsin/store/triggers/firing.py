@@ -21,7 +21,9 @@ from psycopg import Connection
 from tocsin.model.policy import CatchUpDecision
 from tocsin.store.shards.arrays import array, text_array
 from tocsin.store.shards.connections import CUSTOM_PLANS_SQL, named_rows, session_settings
+from tocsin.store.shards.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import creation, queueing
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import fire_with_overlap_policy
 from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
@@ -129,17 +131,20 @@ def fire(
         until = args["now"] + timedelta(seconds=horizon)
         if schedules:
             keys = plans.expected.due(args["partitions"], args["now"], limit)
-            if unplanned := _fire_schedules(conn, sql.FIRE, plans, plans.expected, keys, args, result, until):
-                _fire_schedules(conn, sql.FIRE, plans, plans.expected, unplanned, args, result, until)
+            if unplanned := _fire_schedules(
+                conn, creation.FIRE, plans, plans.expected, keys, args, result, until
+            ):
+                _fire_schedules(conn, creation.FIRE, plans, plans.expected, unplanned, args, result, until)
         expected = plans.expected_with_overlap_policy
         if with_overlap_policy and (keys := expected.due(args["partitions"], args["now"], limit)):
-            _fire_schedules(conn, sql.FIRE_IDLE, plans, expected, keys, args, result, until)
-        if is_generic and (runs or with_overlap_policy):
+            _fire_schedules(conn, creation.FIRE_IDLE, plans, expected, keys, args, result, until)
+        days, has_runs_to_send = _due_days(conn, args, result) if runs else (Days(()), False)
+        if is_generic and (has_runs_to_send or with_overlap_policy):
             conn.execute(CUSTOM_PLANS_SQL)
-        if runs:
-            _send_runs(conn, args, result)
+        if has_runs_to_send:
+            _send_runs(conn, days, args, result)
         if with_overlap_policy:
-            overlap = fire_with_overlap_policy(conn, plans, args)
+            overlap = fire_with_overlap_policy(conn, plans, days, args)
             soon = {(partition, at) for partition, at in overlap.advanced if at <= until}
             result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in soon)
             result.runs.extend(overlap.runs)
@@ -156,10 +161,21 @@ def fire(
 
 
 def _due_kinds(conn: Connection, args: dict[str, Any]) -> tuple[bool, ...]:
-    """Return whether FIRE, SEND and the path for overlap policies may have work, and whether plans are generic."""
+    """Return whether schedules, runs and jobs with an overlap policy may be due, and whether plans are generic."""
     if len(args["partitions"]) > _FEW:
         return True, True, True, False
     return tuple(conn.execute(sql.DUE_KINDS, {**args, "few": _FEW}).fetchall()[0])
+
+
+def _due_days(conn: Connection, args: dict[str, Any], result: FiringResult) -> tuple[Days, bool]:
+    """Return the days of the due runs that this transaction sends, and whether any of them needs no admission.
+
+    The partitions with runs of further days are due again immediately.
+    """
+    rows = conn.execute(sql.DUE_DAYS, args).fetchall()
+    postponed = {partition for _, partitions, _ in rows[MAX_DAYS:] for partition in partitions}
+    result.next_due.extend(Due(partition=partition, fire_at=args["now"], count=1) for partition in postponed)
+    return Days.of(day for day, *_ in rows[:MAX_DAYS]), any(to_send for *_, to_send in rows[:MAX_DAYS])
 
 
 def _fire_schedules(
@@ -219,9 +235,9 @@ def _plan_arrays(plans: dict[Key, CatchUpDecision]) -> dict[str, str]:
     }
 
 
-def _send_runs(conn: Connection, args: dict[str, Any], result: FiringResult) -> None:
+def _send_runs(conn: Connection, days: Days, args: dict[str, Any], result: FiringResult) -> None:
     """Send retries and manual runs of jobs that allow overlap."""
-    for row in named_rows(conn, sql.SEND, args):
+    for row in named_rows(conn, days.bind(queueing.SEND), args):
         match row.kind:
             case "run":
                 result.runs.append(queued_run(row))

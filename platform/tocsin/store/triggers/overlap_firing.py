@@ -1,6 +1,6 @@
 """Fire jobs with an overlap policy, inside the transaction of `firing.fire`.
 
-`sql.FIRE_IDLE` has already fired the expected triggers of jobs without a live run.
+`creation.FIRE_IDLE` has already fired the expected triggers of jobs without a live run.
 
 Triggers are locked, then the job rows; only then are live runs counted, in a separate statement whose snapshot is
 newer than the locks. Finishing a run of such a job takes the same job lock, so a run that ends and a run that starts
@@ -35,7 +35,10 @@ from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_repairs
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.store.schema import live_runs
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import cancellation, creation, queueing
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
@@ -106,12 +109,13 @@ class OverlapResult:
     advanced: list[tuple[int, datetime]] = field(default_factory=list)  # partition, next scheduled time
 
 
-def fire_with_overlap_policy(conn: Connection, plans: PlanCache, args: dict[str, Any]) -> OverlapResult:
-    """Fire every due trigger of jobs with an overlap policy in these partitions."""
+def fire_with_overlap_policy(
+    conn: Connection, plans: PlanCache, days: Days, args: dict[str, Any]
+) -> OverlapResult:
+    """Fire the due triggers of jobs with an overlap policy; those of existing runs only on these days."""
     result = OverlapResult()
-    triggers = (
-        conn.cursor(row_factory=class_row(_Trigger)).execute(sql.LOCK_OVERLAP_TRIGGERS, args).fetchall()
-    )
+    cursor = conn.cursor(row_factory=class_row(_Trigger))
+    triggers = cursor.execute(days.bind(sql.LOCK_OVERLAP_TRIGGERS), args).fetchall()
     result.due = len(triggers)
     if not triggers:
         return result
@@ -171,7 +175,7 @@ def _hold_back(
         "upstreams": pending_upstreams(after.jobs),
         "any_outcome": after.when == "ended", "wait": timedelta(seconds=after.wait_sec), "jitter": trigger.jitter_us,
     }  # fmt: skip
-    return len(conn.execute(sql.HOLD_BACK, row).fetchall())
+    return len(conn.execute(creation.HOLD_BACK, row).fetchall())
 
 
 def _follow(
@@ -220,9 +224,8 @@ def _run_states(
     if not triggers:
         return {}
     keys = ([t.partition for t in triggers], [t.job_id for t in triggers], [t.scheduled_at for t in triggers])
-    return {
-        (p, j, at): (status, is_repair) for p, j, at, status, is_repair in conn.execute(sql.READ_RUNS, keys)
-    }
+    rows = conn.execute(Days.of(keys[2]).bind(sql.READ_RUNS), keys)
+    return {(p, j, at): (status, is_repair) for p, j, at, status, is_repair in rows}
 
 
 def _move(
@@ -280,7 +283,8 @@ def _replace(
         return
     keys = {"partitions": [p for p, _ in full], "jobs": [j for _, j in full]}
     newest = [newest_runs[key].scheduled_at for key in full]
-    rows = conn.execute(sql.REPLACE, {**keys, "newest": newest, "now": now}).fetchall()
+    days = live_runs.days_of_jobs(conn, [job_id for _, job_id in full])
+    rows = conn.execute(days.bind(cancellation.REPLACE), {**keys, "newest": newest, "now": now}).fetchall()
     asked_to_end = [f"run_{job.hex}{to_micros(at):014x}" for job, at, is_asked in rows if is_asked]
     conn.execute(sql.NOTIFY_CANCEL, (asked_to_end,))
 
@@ -333,8 +337,8 @@ def _admit(
             else:
                 old.append((*row, candidate.fire_at))
     for statement, rows, names in (
-        (sql.INSERT_OVERLAP_RUNS, new, (*_NAMES, "versions", "tiers", "kinds", "jitters")),
-        (sql.UPDATE_OVERLAP_RUNS, old, (*_NAMES, "fire_times")),
+        (creation.INSERT_OVERLAP_RUNS, new, (*_NAMES, "versions", "tiers", "kinds", "jitters")),
+        (Days.of(row[2] for row in old).bind(queueing.UPDATE_OVERLAP_RUNS), old, (*_NAMES, "fire_times")),
     ):
         if not rows:
             continue
@@ -380,9 +384,12 @@ def _is_behind_late_run(limit: Limit, live: _Live, run: _Candidate) -> bool:
 
 def _drop_oldest(conn: Connection, keys: Sequence[JobKey], now: datetime) -> int:
     """Make room among the late runs of these jobs; return the number of skipped runs."""
+    if not keys:
+        return 0
+    days = live_runs.days_of_jobs(conn, [job_id for _, job_id in keys])
     error = f"no worker had started it when {MAX_LATE_RUNS} later runs were waiting"
     arguments = {"partitions": [p for p, _ in keys], "jobs": [j for _, j in keys], "now": now, "error": error}
-    return conn.execute(sql.DROP_OLDEST, arguments).rowcount if keys else 0
+    return conn.execute(days.bind(cancellation.DROP_OLDEST), arguments).rowcount
 
 
 def _count(row: Any, jobs: dict[JobKey, _Job], result: OverlapResult) -> None:

@@ -25,6 +25,7 @@ from tocsin.clock import from_micros, to_micros
 from tocsin.ids import RunKey
 from tocsin.model import job as job_model
 from tocsin.store.cluster.features import node_report
+from tocsin.store.run_sql.routing import POOL
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows, session_settings, transaction
 
@@ -109,21 +110,21 @@ WHERE p.partition_id = o.partition_id AND p.epoch = o.epoch
 RETURNING p.partition_id
 """
 
-# Index: runs_queued of each day. Cost: only the runs queued beyond the watermark.
-UNPUBLISHED = """
+# Index: runs_queued. Cost: only the runs queued beyond the watermark.
+UNPUBLISHED = f"""
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, r.fired_at,
-       j.namespace, coalesce(r.own ->> 'pool', j.pool) AS pool
+       j.namespace, {POOL} AS pool
 FROM partitions p
-JOIN runs r ON r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
+JOIN live_runs r ON r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
 JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE p.partition_id = %s AND (r.fired_at, r.job_id, r.scheduled_at) > (%s, %s, %s)
 ORDER BY r.fired_at, r.job_id, r.scheduled_at LIMIT %s
 """
-# Index: runs_queued of each day, one probe a partition and day.
+# Index: runs_queued, one probe a partition and recent day.
 BEHIND = """
 SELECT p.partition_id FROM partitions p
 WHERE p.partition_id = ANY(%s) AND EXISTS (
-    SELECT FROM runs r
+    SELECT FROM live_runs r
     WHERE r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
 )
 ORDER BY p.partition_id

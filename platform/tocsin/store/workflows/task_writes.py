@@ -15,6 +15,8 @@ from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import STATUSES, RunStatus
 from tocsin.store.shards.arrays import array, bytes_array, key_arguments, text_array, to_text
 from tocsin.store.shards.async_connections import Connection, execute_long
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import creation, details, workflows
 from tocsin.store.workflows import sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.exact_json import task_with_text, with_text
@@ -32,7 +34,8 @@ async def store(
 ) -> dict[RunKey, RunStatus]:
     """Store workflow tasks, and start the activities and children that they requested."""
     arguments = attempts | workflow_task_arguments(workflow_tasks)
-    stored = await (await execute_long(conn, sql.STORE_TASKS, arguments)).fetchall()
+    days = Days.of_keys(keys)
+    stored = await (await execute_long(conn, days.bind(workflows.STORE_TASKS), arguments)).fetchall()
     children = [
         (keys[n - 1], child)
         for n, status, is_stale in stored
@@ -40,9 +43,10 @@ async def store(
     ]
     if children:
         arguments = key_arguments([key for key, _ in children]) | child_arguments(workflow_tasks, children)
-        await conn.execute(sql.START_CHILDREN.encode(), arguments)
+        await conn.execute(days.bind(creation.START_CHILDREN), arguments)
         if continued := continued_children(children):
-            await conn.execute(sql.CONTINUE.encode(), continuation_arguments(continued))
+            old_days = Days.of_keys([old for old, _ in continued])
+            await conn.execute(old_days.bind(sql.CONTINUE), continuation_arguments(continued))
     if chunks := [
         streams.Chunk(key=keys[n - 1], at=now(), values=items[start : start + _CHUNK_ITEMS])
         for n, _, is_stale in stored
@@ -54,10 +58,12 @@ async def store(
 
 
 async def append(
-    conn: Connection, workflow_tasks: Sequence[WorkflowTask], attempts: dict[str, Any]
+    conn: Connection, keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask], attempts: dict[str, Any]
 ) -> dict[RunKey, bool]:
     """Store workflow tasks that only add events; return whether each workflow has new messages."""
-    cursor = await conn.execute(sql.APPEND, attempts | event_arguments(workflow_tasks))
+    cursor = await conn.execute(
+        Days.of_keys(keys).bind(sql.APPEND), attempts | event_arguments(workflow_tasks)
+    )
     return {RunKey(job, to_micros(at)): has_messages for job, at, has_messages in await cursor.fetchall()}
 
 
@@ -67,9 +73,11 @@ def run_changes(
     """Return the statements that drop activities and change labels, which follow the other results of a batch."""
     statements = (
         (sql.DROP, dropped_arguments(keys, workflow_tasks)),
-        (sql.LABEL, label_arguments(keys, workflow_tasks)),
+        (details.LABEL, label_arguments(keys, workflow_tasks)),
     )
-    return [(statement, arguments) for statement, arguments in statements if arguments]
+    return [
+        (Days.of_keys(keys).bind(statement), arguments) for statement, arguments in statements if arguments
+    ]
 
 
 def workflow_task_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:

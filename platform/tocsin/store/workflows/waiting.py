@@ -10,6 +10,7 @@ from psycopg import AsyncConnection
 
 from tocsin.ids import RunKey
 from tocsin.store.shards.arrays import array, key_arguments, text_array
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows import streams
 
 
@@ -36,7 +37,7 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::times
             %(items)s::int4[]) WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, answer, after_item, n)
 WHERE NOT EXISTS (
     SELECT FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
-      AND r.scheduled_at = k.scheduled_at AND r.scheduled_at BETWEEN %(low)s AND %(high)s
+      AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at)
       AND r.status NOT IN ('succeeded', 'failed', 'cancelled', 'skipped') OFFSET 0
 ) AND NOT EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
@@ -44,7 +45,7 @@ WHERE NOT EXISTS (
     OFFSET 0
 ) OR EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = k.partition_id AND m.moved_to IS NOT NULL)
 OR k.after_item IS NOT NULL AND k.after_item < (
-    SELECT last_line FROM run_logs s WHERE {streams.OF_STREAM} AND s.scheduled_at BETWEEN %(low)s AND %(high)s
+    SELECT last_line FROM run_logs s WHERE {streams.OF_STREAM} AND ON_DAYS(s.scheduled_at)
     ORDER BY first_line DESC LIMIT 1)
 OR k.answer <> '' AND (EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
@@ -52,7 +53,7 @@ OR k.answer <> '' AND (EXISTS (
     OFFSET 0
 ) OR EXISTS (
     SELECT FROM workflow_events e WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id
-      AND e.scheduled_at = k.scheduled_at AND e.scheduled_at BETWEEN %(low)s AND %(high)s
+      AND e.scheduled_at = k.scheduled_at AND ON_DAYS(e.scheduled_at)
       AND e.kind = 'updated' AND e.data ->> 'id' = k.answer OFFSET 0
 ))
 """
@@ -60,8 +61,10 @@ OR k.answer <> '' AND (EXISTS (
 
 async def ready(conn: AsyncConnection[Any], awaited: Sequence[AwaitedEvent]) -> list[AwaitedEvent]:
     """Return those that have ended, were answered, have new items, or moved to another shard."""
-    arguments = key_arguments([item.key for item in awaited]) | {
+    keys = [item.key for item in awaited]
+    arguments = key_arguments(keys) | {
         "ids": text_array(item.answer for item in awaited),
         "items": array([item.after_item for item in awaited]),
     }
-    return [awaited[n - 1] for (n,) in await (await conn.execute(_READY.encode(), arguments)).fetchall()]
+    cursor = await conn.execute(Days.of_keys(keys).bind(_READY), arguments)
+    return [awaited[n - 1] for (n,) in await cursor.fetchall()]

@@ -24,7 +24,9 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.shards.arrays import array, key_arguments, to_text
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import END_CHANNEL, announce, notifications
+from tocsin.store.transitions import details
 from tocsin.store.workflows import sql
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event, Kind
@@ -188,8 +190,10 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
     pages = [HistoryPage() for _ in requests]
     # Includes the last known event, so that the worker can check that it is still in the history.
     after = [request.after - 1 if request.after > 0 else request.after for request in requests]
+    keys = [request.key for request in requests]
+    days = Days.with_children(keys)
     arguments = {
-        **key_arguments([request.key for request in requests]),
+        **key_arguments(keys),
         "after": array(after),
         "events": PAGE_EVENTS,
         "bytes": PAGE_BYTES,
@@ -197,13 +201,13 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
     }
     if any(request.after >= 0 for request in requests):
         for n, number, kind, at, data, has_more in await (
-            await conn.execute(sql.HISTORY, arguments)
+            await conn.execute(days.bind(sql.HISTORY), arguments)
         ).fetchall():
             page = pages[n - 1]
             page.first, page.has_more = page.first or number, has_more
             page.history.append(Event(kind=Kind(kind), at=at, data=from_text(data)))
     for n, kind, item, at, data, retry_policy, *run in await (
-        await conn.execute(sql.INBOX, arguments)
+        await conn.execute(days.bind(sql.INBOX), arguments)
     ).fetchall():
         page = pages[n - 1]
         if kind == "pause" or (kind == Kind.CANCEL and page.hold is None):
@@ -259,13 +263,13 @@ async def answer(conn: psycopg.AsyncConnection[Any], key: RunKey, answers: dict[
 
 async def extend(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID, by: timedelta) -> None:
     """Move the deadline of a workflow task, if its lease is still held."""
-    await conn.execute(sql.EXTEND, (by, key.partition, key.job_id, key.scheduled_at, token))
+    await conn.execute(details.EXTEND, (by, key.partition, key.job_id, key.scheduled_at, token))
 
 
 async def delay_messages(conn: psycopg.AsyncConnection[Any], key: RunKey, token: UUID) -> None:
     """Make senders of signals and updates wait until this workflow task has ended, at most for MESSAGE_DELAY."""
     await conn.execute(
-        sql.DELAY_MESSAGES, (MESSAGE_DELAY, key.partition, key.job_id, key.scheduled_at, token)
+        details.DELAY_MESSAGES, (MESSAGE_DELAY, key.partition, key.job_id, key.scheduled_at, token)
     )
 
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from tests.platform.store.calls import after_commit, as_worker, blocking
 from tests.support import manual_runs
 from tests.support.patience import PATIENCE, eventually
+from tests.support.run_states import set_status
 from tests.support.table import Table
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, RunStatus
@@ -150,8 +151,8 @@ def test_claimers_with_the_same_messages_in_other_orders_do_not_deadlock(
     keys = [table.run(job, back=9 - n) for n in range(9)]
     # In a table this small the planner reads all of it, in an order of its own.
     table.conn.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
-        " SELECT n % 1024, gen_random_uuid(), clock_timestamp(), 'succeeded', 'manual', 1, 'default', 'http'"
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, finished_at, status, origin, job_version, tier, task_kind)"
+        " SELECT n % 1024, gen_random_uuid(), clock_timestamp(), now(), 'succeeded', 'manual', 1, 'default', 'http'"
         " FROM generate_series(1, 20000) n"
     )
     table.conn.execute("ANALYZE")
@@ -479,7 +480,7 @@ DIRECT_CLAIM_OBSTACLES = {
     "future-time": "UPDATE triggers SET fire_at = fire_at - interval '1 hour'",
     "overlap-policy": "UPDATE triggers SET limited = true",
     "schedule-trigger": "UPDATE triggers SET kind = 'schedule', spec_id = 1",
-    "cancelled": "UPDATE runs SET status = 'cancelled'",
+    "cancelled": set_status("cancelled"),
     "started-before": "UPDATE runs SET attempt = 1",
 }
 

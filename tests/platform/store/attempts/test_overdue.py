@@ -14,6 +14,7 @@ import pytest
 from tests.support.patience import eventually
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
+from tests.support.run_states import set_status
 from tests.support.table import Table, publisher
 from tocsin.ids import RunKey
 from tocsin.store.attempts import leases
@@ -72,7 +73,7 @@ def test_busy_worker_skips_nothing(database_url: str, table: Table) -> None:
 def test_short_outage_after_punctual_runs_skips_nothing(database_url: str, table: Table) -> None:
     keys = queued(table, catchUp="none")
     table.conn.execute(
-        "UPDATE runs SET status = 'succeeded', started_at = created_at WHERE scheduled_at < %s",
+        f"{set_status('succeeded')}, started_at = created_at WHERE scheduled_at < %s",
         (keys[2].scheduled_at,),
     )
     assert missed(database_url, keys[2:]) == [False, False]
@@ -80,7 +81,7 @@ def test_short_outage_after_punctual_runs_skips_nothing(database_url: str, table
 
 def test_latest_keeps_a_run_whose_successors_were_skipped(database_url: str, table: Table) -> None:
     first, *_ = queued(table, concurrency="skip")
-    table.conn.execute("UPDATE runs SET status = 'skipped' WHERE scheduled_at > %s", (first.scheduled_at,))
+    table.conn.execute(f"{set_status('skipped')} WHERE scheduled_at > %s", (first.scheduled_at,))
     assert missed(database_url, [first]) == [False]
 
 

@@ -7,17 +7,22 @@ from datetime import datetime, timedelta
 from uuid import UUID, uuid4
 
 import pytest
+from psycopg import Connection
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
 from tests.support.databases import scalar
 from tests.support.query_plans import nodes
+from tests.support.run_states import set_status
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
-from tocsin.store.attempts import leases, sql
-from tocsin.store.attempts.reaping import PAGE, ReapResult, reap, sweep
+from tocsin.store.attempts import leases, reaping
+from tocsin.store.attempts.reaping import PAGE, ReapResult, reap
 from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import async_connections, connect
+from tocsin.store.shards.arrays import key_arguments
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import attempts, queueing
 from tocsin.store.triggers import partitions
 
 
@@ -46,6 +51,13 @@ def waiting(bench: Bench, job: UUID, scheduled_at: datetime) -> None:
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, limited)"
         " VALUES (%s, %s, %s, 'waiting', 'schedule', 1, 'default', 'http', true)",
         (partition_of(job), job, scheduled_at),
+    )
+
+
+def sweep(conn: Connection, owned: partitions.Owned, *, older_than: float) -> ReapResult:
+    """Do what the sweeper and the firing thread do with unclaimed runs."""
+    return reaping.republish(
+        conn, owned, reaping.unclaimed(conn, owned, older_than=older_than), older_than=older_than
     )
 
 
@@ -98,16 +110,14 @@ def test_limited_run_that_fails_releases_the_next(bench: Bench) -> None:
     for seconds in (1, 2):
         waiting(bench, job, first + timedelta(seconds=seconds))
     assert reap(bench.conn, bench.owned).released == 1
-    assert sweep(bench.conn, bench.owned, older_than=300).released == 0
+    assert reaping.release_stuck(bench.conn, bench.owned) == 0
     assert bench.triggers(job) == [(first + timedelta(seconds=1), "run")]
 
 
 def test_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=60)
-    bench.conn.execute(
-        "UPDATE runs SET status = 'queued', fired_at = clock_timestamp() - interval '10 minutes'"
-    )
+    bench.conn.execute(f"{set_status('queued')}, fired_at = clock_timestamp() - interval '10 minutes'")
     assert sweep(bench.conn, bench.owned, older_than=900).runs == []
     assert [run.attempt for run in sweep(bench.conn, bench.owned, older_than=300).runs] == [1]
     assert sweep(bench.conn, bench.owned, older_than=300).runs == []
@@ -125,9 +135,19 @@ def test_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_u
         "scheduled_times": [scheduled_at],
         "tokens": [row[0]],
     }
-    assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
+    assert (
+        bench.conn.execute(
+            Days.of([scheduled_at]).bind(attempts.REAP), {**args, "now": bench.now()}
+        ).fetchall()
+        == []
+    )
     bench.conn.execute("UPDATE runs SET lease_expires_at = '2020-01-01', lease_token = gen_random_uuid()")
-    assert bench.conn.execute(sql.REAP, {**args, "now": bench.now()}).fetchall() == []
+    assert (
+        bench.conn.execute(
+            Days.of([scheduled_at]).bind(attempts.REAP), {**args, "now": bench.now()}
+        ).fetchall()
+        == []
+    )
     assert bench.runs(job, "status, attempt") == [("running", 1)]
 
 
@@ -190,7 +210,7 @@ def test_sweep_publishes_only_queued_runs_of_owned_partitions(bench: Bench) -> N
     job = bench.job()
     running(bench, job, lease=3600)
     assert sweep(bench.conn, bench.owned, older_than=-3600).runs == []
-    bench.conn.execute("UPDATE runs SET status = 'queued'")
+    bench.conn.execute(set_status("queued"))
     partitions.acquire(bench.conn, [partition_of(job)], "another")
     result = sweep(bench.conn, bench.owned, older_than=-3600)
     assert (result.runs, result.fenced) == ([], [partition_of(job)])
@@ -209,9 +229,9 @@ def test_sweep_reads_few_rows_for_each_run_of_a_fan_out(bench: Bench) -> None:
     )
     day = scalar(bench.conn, "SELECT tableoid::regclass::text FROM runs WHERE status = 'queued' LIMIT 1")
     bench.conn.execute(f"ANALYZE jobs, {day}")
-    args = {"partitions": list(bench.owned), "now": bench.now(), "age": timedelta(minutes=5), "limit": PAGE}
-    plan = bench.conn.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {sql.UNCLAIMED}", args).fetchone()[0][0][
-        "Plan"
-    ]
+    keys = reaping.unclaimed(bench.conn, bench.owned, older_than=300)
+    args = key_arguments(keys) | {"now": bench.now(), "age": timedelta(minutes=5)}
+    statement = Days.of_keys(keys).bind(queueing.REPUBLISH)
+    plan = bench.conn.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {statement}", args).fetchone()[0][0]["Plan"]
     assert plan["Actual Rows"] == PAGE
     assert max(node["Actual Rows"] * node["Actual Loops"] for node in nodes(plan)) < 20_000

@@ -11,6 +11,7 @@ from pydantic import ValidationError
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import TASK, Bench
+from tests.support.run_states import set_status
 from tocsin.clock import from_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
@@ -115,7 +116,7 @@ def test_run_with_a_key_waits_and_continues_with_its_permit(bench: Bench) -> Non
     assert (sent.job_id, sent.attempt) == (jobs[0], 1)
     assert bench.runs(jobs[0], "status, reason, attempt") == [("queued", None, 1)]
 
-    bench.conn.execute("UPDATE runs SET status = 'succeeded' WHERE job_id = %s", (jobs[0],))
+    bench.conn.execute(f"{set_status('succeeded')} WHERE job_id = %s", (jobs[0],))
     held = permits.held(bench.conn, "default")
     assert queue.states(bench.conn, [first]) == {first: (True, False, False)}
     assert permits.grant_next(bench.conn, "default", held, waiting[1:], None) == [waiting[1].key]
@@ -156,7 +157,7 @@ def test_team_quota_applies_to_all_its_jobs(bench: Bench) -> None:
 def test_run_that_was_cancelled_while_it_waited_leaves_the_queue(bench: Bench) -> None:
     job = due(bench, key="host", max=1)
     fired(bench)
-    bench.conn.execute("UPDATE runs SET status = 'cancelled' WHERE job_id = %s", (job,))
+    bench.conn.execute(f"{set_status('cancelled')} WHERE job_id = %s", (job,))
     heads = queue.heads(bench.conn, ["default/host"], 10)
     assert (heads.waiting, len(heads.gone)) == ([], 1)
     queue.admit(bench.conn, heads.gone)
@@ -171,7 +172,7 @@ def test_retry_keeps_its_permit_and_a_manual_run_requests_one(bench: Bench) -> N
     queue.admit(bench.conn, permits.grant_next(bench.conn, "default", [], heads, None))
     fired(bench)
     # Its attempt has failed.
-    bench.conn.execute("UPDATE runs SET status = 'scheduled', reason = 'http_status'")
+    bench.conn.execute(f"{set_status('scheduled')}, reason = 'http_status'")
     scheduled_at = bench.now()
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
@@ -246,6 +247,6 @@ def test_permit_does_not_send_a_run_that_no_longer_waits_for_it(bench: Bench) ->
     job = due(bench, key="host", max=1)
     fired(bench)
     (run,) = queue.heads(bench.conn, ["default/host"], 10).waiting
-    bench.conn.execute("UPDATE runs SET status = 'scheduled', reason = NULL")
+    bench.conn.execute(f"{set_status('scheduled')}, reason = NULL")
     queue.admit(bench.conn, [run.key])
     assert bench.triggers(job) == []

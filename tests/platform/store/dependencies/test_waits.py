@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.builder import Bench
 from tests.support.databases import scalar
+from tests.support.run_states import set_status
 from tocsin.model.upstream import UpstreamState
 from tocsin.store.dependencies import waits
 from tocsin.store.shards import connect
@@ -50,7 +51,7 @@ def test_wait_ends_once(
         "UPDATE upstream_waits SET names = '{extract,load}'",
         "UPDATE upstream_waits SET any_outcome = NOT any_outcome",
         "UPDATE upstream_waits SET give_up_at = give_up_at + interval '1 hour'",
-        "UPDATE runs SET status = 'cancelled'",
+        set_status("cancelled"),
         "UPDATE runs SET reason = NULL",  # cancelled, then repeated by a backfill
     ],
 )

@@ -76,7 +76,7 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
                           fired_at, finished_at, lease_token, lease_expires_at)
         SELECT partition_id, job_id, now() - n * interval '5 min', CASE n WHEN 1 THEN 'running' WHEN 2 THEN 'queued'
                ELSE 'succeeded' END, 'schedule', 1, 1, tier, task_kind, now(),
-               CASE WHEN n > 2 THEN now() - n * interval '5 min' END, gen_random_uuid(),
+               CASE WHEN n > 2 THEN now() - n * interval '5 min' END, CASE WHEN n = 1 THEN gen_random_uuid() END,
                CASE WHEN n = 1 THEN now() + interval '1 hour' END
         FROM jobs, generate_series(1, 9) n
         """

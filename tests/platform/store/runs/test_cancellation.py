@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from tests.platform.store.calls import after_commit, as_api, blocking
+from tests.support.run_states import set_status
 from tests.support.table import Table
 from tocsin.errors import ConflictError
 from tocsin.store.runs.cancellation import CancelCounts, cancel
@@ -35,7 +36,7 @@ def test_ended_run_is_unchanged(table: Table, database_url: str) -> None:
 
 def test_run_that_is_claimed_concurrently_is_only_marked(table: Table, database_url: str) -> None:
     key = table.run(table.job())
-    claim = "UPDATE runs SET status = 'running', lease_owner = 'w'"
+    claim = f"{set_status('running')}, lease_owner = 'w'"
     assert after_commit(table.conn, claim, partial(as_api, database_url, cancel, key)) == CancelCounts(
         requested=1
     )
@@ -61,4 +62,4 @@ def test_cancel_waits_for_the_lock_of_a_job_with_an_overlap_policy(table: Table,
 def test_concurrent_retry_restarts_the_cancellation(table: Table, database_url: str) -> None:
     work = partial(as_api, database_url, cancel, table.run(table.job(), status="running"))
     with pytest.raises(StaleReadError):
-        after_commit(table.conn, f"UPDATE runs SET status = 'scheduled'; {ADD_TRIGGER}", work)
+        after_commit(table.conn, f"{set_status('scheduled')}; {ADD_TRIGGER}", work)

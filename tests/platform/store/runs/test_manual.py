@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from tests.platform.store.calls import after_commit, as_api
+from tests.support.run_states import set_status
 from tests.support.table import Table
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.store.jobs import parse_ref
@@ -40,5 +41,5 @@ def test_only_an_ended_run_can_be_retried(table: Table, database_url: str) -> No
     key = table.run(table.job(), status="running")
     with pytest.raises(ConflictError, match="is running"):
         as_api(database_url, manual.rerun, key)
-    table.conn.execute("UPDATE runs SET status = 'failed'")
+    table.conn.execute(set_status("failed"))
     assert table.triggers(as_api(database_url, manual.rerun, key)) == [("run", 1, False)]

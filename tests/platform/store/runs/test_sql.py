@@ -6,17 +6,22 @@ import pytest
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
+from tests.support.run_states import set_status
 from tests.support.table import Table
-from tocsin.store.runs import sql
 from tocsin.store.shards.arrays import key_arguments
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import repeats
 
 
-@pytest.mark.parametrize("statement", [sql.REDRIVE, sql.REPEAT], ids=["redrive", "backfill"])
+@pytest.mark.parametrize("statement", [repeats.REDRIVE, repeats.REPEAT], ids=["redrive", "backfill"])
 def test_only_final_runs_of_existing_jobs_are_repeated(bench: Bench, table: Table, statement: str) -> None:
     _, deleted, restarted = keys = [table.run(table.job(), status="failed") for _ in range(3)]
-    table.conn.execute("UPDATE runs SET finished_at = now()")
     table.conn.execute("UPDATE jobs SET deleted_at = now() WHERE job_id = %s", (deleted.job_id,))
-    restart = f"UPDATE runs SET status = 'running' WHERE job_id = '{restarted.job_id}'"
-    after_commit(table.conn, restart, lambda: bench.conn.execute(statement, key_arguments(keys)))
+    restart = f"{set_status('running')} WHERE job_id = '{restarted.job_id}'"
+    after_commit(
+        table.conn,
+        restart,
+        lambda: bench.conn.execute(Days.of_keys(keys).bind(statement), key_arguments(keys)),
+    )
     assert [table.read(key) for key in keys] == ["scheduled", "failed", "running"]
     assert [table.triggers(key) for key in keys] == [[("run", 2, False)], [], []]

@@ -175,7 +175,7 @@ def test_no_table_grows_in_a_month_of_steady_use(database_url: str, monkeypatch:
     )
     print({name: (before[name], after[name]) for name in after})
     assert {name: (before[name], rows) for name, rows in after.items() if rows > before[name]} == {}
-    may_be_empty = {"shard_moves", "gate_queue", "upstream_waits"}
+    may_be_empty = {"shard_moves", "gate_queue", "upstream_waits", "old_live_runs"}
     assert {name for name, rows in after.items() if not rows} <= may_be_empty, (
         "the month must use every table"
     )

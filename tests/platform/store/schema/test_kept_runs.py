@@ -13,8 +13,10 @@ import pytest
 from psycopg.pq import TransactionStatus
 from psycopg.types.json import Jsonb
 
+from tests.support.run_states import set_status
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
+from tocsin.model.status import FINAL
 from tocsin.store.moves import sql as move_sql
 from tocsin.store.schema import days, kept_runs
 from tocsin.store.shards import connect
@@ -43,8 +45,9 @@ class History:
     def run(self, status: str = "succeeded", *, key: RunKey | None = None, **columns: Any) -> RunKey:
         """Insert a run with a row in every table. By default it has ended at its scheduled time."""
         key = key or self.key(time(12))
-        finished_at = key.scheduled_at if status in ("succeeded", "failed") else None
+        finished_at = key.scheduled_at if status in FINAL else None
         row = {"task_kind": "http", "finished_at": finished_at, "status": status, **columns}
+        row["lease_token"] = uuid4() if status == "running" else None
         self.conn.execute(
             f"INSERT INTO runs (partition_id, job_id, scheduled_at, origin, job_version, tier, {', '.join(row)})"
             f" VALUES (%s, %s, %s, 'manual', 1, 'default'{', %s' * len(row)})",
@@ -146,8 +149,8 @@ def test_history_of_a_reset_child_is_kept_before_it_has_a_run(history: History) 
 def test_space_of_other_runs_is_returned_once(history: History) -> None:
     history.run("scheduled", task_kind="workflow")
     history.conn.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
-        " SELECT 1, gen_random_uuid(), scheduled_at, 'succeeded', origin, 1, tier, 'http'"
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, finished_at, status, origin, job_version, tier, task_kind)"
+        " SELECT 1, gen_random_uuid(), scheduled_at, scheduled_at, 'succeeded', origin, 1, tier, 'http'"
         " FROM runs, generate_series(1, 5000)"
     )
     storage = "SELECT pg_relation_size(%(name)s), pg_relation_filenode(%(name)s)"
@@ -165,7 +168,7 @@ def test_runs_started_during_the_removal_are_kept(history: History) -> None:
     history.run()
     kept = kept_runs.KeptRuns(history.conn, history.day, history.oldest)
     activity = history.child(workflow, 1, finished_at=datetime.now(UTC))
-    history.conn.execute("UPDATE runs SET status = 'scheduled' WHERE job_id = %s", (repeated.job_id,))
+    history.conn.execute(f"{set_status('scheduled')} WHERE job_id = %s", (repeated.job_id,))
     for table in days.DAILY:
         kept.remove_others(f"{table}_{history.day:%Y%m%d}")
         assert history.keys(table) == {workflow, repeated, activity}

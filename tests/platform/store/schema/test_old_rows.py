@@ -145,8 +145,8 @@ def test_inbox_stays_as_long_as_its_workflow_or_its_parent(store: Store) -> None
         "INSERT INTO workflow_inbox SELECT p, gen_random_uuid(), "
         f"now() - {AGE} + n * interval '1 microsecond', 'signal', p || '/' || n FROM generate_series(1, 2) p,"
         " generate_series(0, 1) n;"
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind) SELECT"
-        " partition_id, job_id, scheduled_at, 'failed', 'manual', 1, 'default', 'workflow' FROM workflow_inbox"
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, finished_at, status, origin, job_version, tier, task_kind) SELECT"
+        " partition_id, job_id, scheduled_at, scheduled_at, 'failed', 'manual', 1, 'default', 'workflow' FROM workflow_inbox"
         " WHERE item = '1/0'"
     )
     assert purge(store.url, "inboxes") == 2

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, timedelta
+from uuid import uuid4
 
 import psycopg
 import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
+from tocsin.model.status import FINAL
 from tocsin.store.moves import sql as moves
 from tocsin.store.schema import days, migrate, old_rows, tables
 from tocsin.store.shards import connect, engine_for, first_shard
@@ -134,10 +136,11 @@ def test_day_that_an_older_release_made_or_dropped_is_completed(database_url: st
 
 
 def _insert_run(conn: psycopg.Connection[object], day: date, status: str) -> None:
+    noon = datetime(day.year, day.month, day.day, 12, tzinfo=UTC)
     conn.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
-        " VALUES (1, gen_random_uuid(), %s, %s, 'schedule', 1, 'default', 'http')",
-        (datetime(day.year, day.month, day.day, 12, tzinfo=UTC), status),
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, finished_at, lease_token, origin, job_version, tier,"
+        " task_kind) VALUES (1, gen_random_uuid(), %s, %s, %s, %s, 'schedule', 1, 'default', 'http')",
+        (noon, status, noon if status in FINAL else None, uuid4() if status == "running" else None),
     )
 
 

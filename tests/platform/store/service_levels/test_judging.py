@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pytest
 
@@ -63,6 +63,7 @@ class Watched:
         }
         row |= {"job_version": 1, "tier": "default", "task_kind": "http", "attempt": 1, "fired_at": at}
         row |= {"started_at": start and at + start, "finished_at": end and at + end, **more}
+        row["lease_token"] = uuid4() if status == "running" else None
         row.setdefault("created_at", row["fired_at"])
         names, values = ", ".join(row), ", ".join(["%s"] * len(row))
         self.bench.conn.execute(f"INSERT INTO runs ({names}) VALUES ({values})", list(row.values()))
@@ -194,7 +195,9 @@ def test_breach_recovers_and_edits_keep_the_checks(bench: Bench, database_url: s
     job = Watched(bench, database_url, "slow", hour - MINUTE, serviceLevel={"succeedWithin": "1h"})
     job.run(hour, "running", S)
     assert judge(bench) == {"succeed": 1}
-    bench.conn.execute("UPDATE runs SET status = 'succeeded', finished_at = %s", (hour + 3 * HOUR,))
+    bench.conn.execute(
+        "UPDATE runs SET status = 'succeeded', lease_token = NULL, finished_at = %s", (hour + 3 * HOUR,)
+    )
     bench.conn.execute("UPDATE breaches SET look_at = now()")
     assert judge(bench) == {}
     assert bench.conn.execute("SELECT recovered_at, look_at FROM breaches").fetchall() == [

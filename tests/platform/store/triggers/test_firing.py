@@ -11,6 +11,7 @@ import pytest
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
+from tests.support.run_states import STATE_COLUMNS, state_values
 from tocsin import schedules
 from tocsin.ids import partition_of
 from tocsin.schedules import jitter_for
@@ -212,9 +213,9 @@ def test_many_jobs_of_one_spec_fire_in_one_statement(bench: Bench) -> None:
 
 def _insert_run(bench: Bench, job: Any, scheduled_at: datetime, status: str, *, attempt: int) -> None:
     bench.conn.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier,"
-        " task_kind, fired_at) VALUES (%s, %s, %s, %s, 'manual', %s, 1, 'default', 'http', clock_timestamp())",
-        (partition_of(job), job, scheduled_at, status, attempt),
+        f"INSERT INTO runs (partition_id, job_id, scheduled_at, {STATE_COLUMNS}, origin, attempt, job_version, tier,"
+        f" task_kind, fired_at) VALUES (%s, %s, %s, {state_values(status)}, 'manual', %s, 1, 'default', 'http', now())",
+        (partition_of(job), job, scheduled_at, attempt),
     )
 
 
@@ -275,8 +276,8 @@ SCHEDULE_OBSTACLES = (
     "UPDATE jobs SET version = 2 WHERE job_id = %s",
     "UPDATE jobs SET paused = true WHERE job_id = %s",
     "UPDATE jobs SET deleted_at = now() WHERE job_id = %s",
-    "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind)"
-    " SELECT partition_id, job_id, scheduled_at, 'succeeded', 'manual', 1, 'default', 'http' FROM triggers"
+    "INSERT INTO runs (partition_id, job_id, scheduled_at, finished_at, status, origin, job_version, tier, task_kind)"
+    " SELECT partition_id, job_id, scheduled_at, now(), 'succeeded', 'manual', 1, 'default', 'http' FROM triggers"
     " WHERE job_id = %s",
 )
 

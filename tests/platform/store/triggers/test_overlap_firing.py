@@ -11,11 +11,12 @@ import pytest
 
 from tests.platform.store.calls import after_commit
 from tests.support.builder import Bench
+from tests.support.run_states import STATE_COLUMNS, set_status, state_values
 from tests.support.table import Table
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.policy import Admission, Limit, admit
 from tocsin.model.status import Overlap
-from tocsin.store.attempts.reaping import sweep
+from tocsin.store.attempts.reaping import release_stuck
 from tocsin.store.shards import connect
 from tocsin.store.triggers.firing import fire, look_ahead
 from tocsin.store.triggers.plans import PlanCache
@@ -67,7 +68,7 @@ def test_skip_records_a_run_with_its_reason(bench: Bench) -> None:
     job = limited_job(bench, base, "skip")
     assert len(fire_at(bench, job, base).runs) == 1
     bench.conn.execute(
-        "UPDATE runs SET status = 'running', started_at = scheduled_at, attempt_started_at = scheduled_at"
+        f"{set_status('running')}, started_at = scheduled_at, attempt_started_at = scheduled_at"
     )
     done = fire_at(bench, job, base + timedelta(seconds=1))
     assert (done.runs, done.skipped) == ([], 1)
@@ -75,7 +76,7 @@ def test_skip_records_a_run_with_its_reason(bench: Bench) -> None:
         ("running", None, 1, True),
         ("skipped", "overlap", 0, False),
     ]
-    bench.conn.execute("UPDATE runs SET status = 'succeeded' WHERE status = 'running'")
+    bench.conn.execute(f"{set_status('succeeded')} WHERE status = 'running'")
     assert len(fire_at(bench, job, base + timedelta(seconds=2)).runs) == 1
 
 
@@ -84,7 +85,7 @@ def test_retry_in_backoff_still_counts_as_overlapping(bench: Bench) -> None:
     job = limited_job(bench, base, "skip")
     fire_at(bench, job, base)
     bench.conn.execute(
-        "UPDATE runs SET status = 'scheduled', started_at = scheduled_at, attempt_started_at = scheduled_at"
+        f"{set_status('scheduled')}, started_at = scheduled_at, attempt_started_at = scheduled_at"
     )
     assert fire_at(bench, job, base + timedelta(seconds=1)).skipped == 1
 
@@ -97,9 +98,9 @@ def test_queue_is_first_in_first_out_and_bounded(bench: Bench) -> None:
     assert [status for _, status in bench.runs(job)] == ["queued", "waiting", "waiting", "skipped"]
     assert bench.runs(job, "reason")[3] == ("queue_full",)
 
-    bench.conn.execute("UPDATE runs SET status = 'succeeded' WHERE status = 'queued'")
-    assert sweep(bench.conn, bench.owned, older_than=300).released == 1
-    assert sweep(bench.conn, bench.owned, older_than=300).released == 0, "one trigger is enough"
+    bench.conn.execute(f"{set_status('succeeded')} WHERE status = 'queued'")
+    assert release_stuck(bench.conn, bench.owned) == 1
+    assert release_stuck(bench.conn, bench.owned) == 0, "one trigger is enough"
     bench.conn.execute("UPDATE triggers SET fire_at = 'infinity' WHERE kind = 'schedule'")
     done = fire(bench.conn, bench.plans, bench.owned, limit=100)
     assert [run.key.scheduled_at for run in done.runs] == [base + timedelta(seconds=1)]
@@ -111,7 +112,7 @@ def test_new_run_does_not_overtake_a_waiting_one_that_has_room(bench: Bench) -> 
     job = limited_job(bench, base, "queue")
     for second in range(2):
         fire_at(bench, job, base + timedelta(seconds=second))
-    bench.conn.execute("UPDATE runs SET status = 'succeeded' WHERE status = 'queued'")
+    bench.conn.execute(f"{set_status('succeeded')} WHERE status = 'queued'")
     fire_at(bench, job, base + timedelta(seconds=2))
     assert [status for _, status in bench.runs(job)] == ["succeeded", "waiting", "waiting"]
 
@@ -158,8 +159,8 @@ SITUATIONS = {
     "upstream job": """UPDATE jobs SET extras = '{"after": {"jobs": ["extract"]}}'""",
     "missed times": "UPDATE triggers SET scheduled_at = scheduled_at - interval '3 h', fire_at = fire_at - interval '3 h'",
     **{
-        f"{status} run": "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier,"
-        f" task_kind, limited) SELECT partition_id, job_id, scheduled_at - interval '1 ms', '{status}', 'manual', 1, 1,"
+        f"{status} run": f"INSERT INTO runs (partition_id, job_id, scheduled_at, {STATE_COLUMNS}, origin, attempt, job_version, tier,"
+        f" task_kind, limited) SELECT partition_id, job_id, scheduled_at - interval '1 ms', {state_values(status)}, 'manual', 1, 1,"
         " 'default', 'http', true FROM triggers"
         for status in ("scheduled", "waiting", "queued", "running", "succeeded")
     },
@@ -225,16 +226,14 @@ def test_live_runs_are_counted_after_a_concurrent_finish(bench: Bench, table: Ta
     job = bench.job(concurrency="queue")
     table.run(job, status="running", back=60)
     key = triggered_run(table, job, "scheduled")
-    finish = (
-        "SELECT FROM jobs FOR NO KEY UPDATE; UPDATE runs SET status = 'succeeded' WHERE status = 'running'"
-    )
+    finish = f"SELECT FROM jobs FOR NO KEY UPDATE; {set_status('succeeded')} WHERE status = 'running'"
     fire_after_commit(bench, table, finish)
     assert table.read(key, "status, attempt") == ("queued", 1)
 
 
 def test_run_that_ends_concurrently_is_not_queued(bench: Bench, table: Table) -> None:
     key = triggered_run(table, bench.job(concurrency="queue"), "waiting")
-    fire_after_commit(bench, table, "UPDATE runs SET status = 'cancelled'")
+    fire_after_commit(bench, table, set_status("cancelled"))
     assert table.read(key) == "cancelled"
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.platform.store.calls import after_commit, as_api, claim_workflow
 from tests.support.databases import scalar
+from tests.support.run_states import set_status
 from tests.support.table import Table
 from tocsin.errors import ConflictError
 from tocsin.store.workflows import messages
@@ -18,7 +19,7 @@ def test_workflow_that_ends_concurrently_rejects_a_signal(table: Table, database
         as_api, database_url, messages.signal, claim_workflow(database_url, table).key, "stop", [], {}
     )
     with pytest.raises(ConflictError, match="ended"):
-        after_commit(table.conn, "UPDATE runs SET status = 'succeeded', finished_at = now()", signal)
+        after_commit(table.conn, set_status("succeeded"), signal)
 
 
 def test_update_that_is_stored_concurrently_is_not_sent_again(table: Table, database_url: str) -> None:

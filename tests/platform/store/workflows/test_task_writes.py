@@ -141,7 +141,9 @@ def test_activity_is_needed_while_it_and_its_ancestors_are_live(
     child = ChildRun(seq=2, definition={"task": {"workflow": {}}, "onParentEnd": "terminate"})
     as_worker(database_url, finish, [decided(lease, Ending.KEEP, STARTED, child_runs=(ACTIVITY, child))])
     child_key, child_token = own_run(lease.key, 2), uuid4()
-    table.conn.execute("UPDATE runs SET lease_token = %s WHERE own ? 'onParentEnd'", [child_token])
+    table.conn.execute(
+        "UPDATE runs SET status = 'running', lease_token = %s WHERE own ? 'onParentEnd'", [child_token]
+    )
     assert [needed(lease.key, 3, token) for token in (lease.token, uuid4(), None)] == [True, False, False]
     assert (needed(lease.key, 1), needed(child_key, 1, child_token)) == (True, True)
     table.conn.execute("UPDATE runs SET cancel_requested = true WHERE task_kind = 'activity'")

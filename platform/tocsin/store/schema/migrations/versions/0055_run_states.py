@@ -10,6 +10,9 @@ down_revision = "0054"
 
 # Every earlier release writes rows that satisfy these. NOT VALID, so that no day is read under the lock.
 _CHECKS = {
+    "runs_status": """CASE WHEN finished_at IS NULL THEN status IN ('scheduled', 'waiting', 'queued', 'running')
+        ELSE status IN ('succeeded', 'failed', 'cancelled', 'skipped') END""",
+    "runs_lease": "(lease_token IS NOT NULL) = (status = 'running')",
     "runs_suspension": "suspension IN ('callback', 'pause', 'deployment')",
 }
 # How 0.3.0 stores a suspension; see `store/transitions/previous_release.py`.

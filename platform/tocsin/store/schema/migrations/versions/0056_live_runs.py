@@ -52,6 +52,15 @@ CREATE VIEW live_runs AS SELECT {_COLUMNS} FROM (
 ) r WHERE CASE WHEN is_copy THEN scheduled_at < live_horizon()
                ELSE scheduled_at >= live_horizon() AND finished_at IS NULL END
 """
+# The triggers write with the rights of the caller, and the autoscaler's role has a grant for `runs` only.
+_GRANTS = """
+DO $$ DECLARE item record; BEGIN
+    FOR item IN SELECT (aclexplode(relacl)).* FROM pg_class WHERE oid = 'runs'::regclass LOOP
+        EXECUTE 'GRANT ' || item.privilege_type || ' ON old_live_runs, live_runs TO '
+            || CASE item.grantee WHEN 0 THEN 'PUBLIC' ELSE item.grantee::regrole::text END;
+    END LOOP;
+END $$
+"""
 # Their callers may have generic plans, which would lock every day.
 _READERS_OF_RUNS = ("drop_own_runs", "drop_runs", "own_run_ended", "release_paused_runs", "tell_workflow")
 
@@ -68,6 +77,7 @@ def upgrade() -> None:
         op.execute(f"CREATE INDEX old_live_runs_{suffix} ON old_live_runs {definition}")
     op.execute(_COPY)
     op.execute(_VIEW)
+    op.execute(_GRANTS)
     for function in _READERS_OF_RUNS:
         op.execute(f"ALTER FUNCTION {function} SET plan_cache_mode = force_custom_plan")
     for event, condition in _TRIGGERS.items():

@@ -5,7 +5,7 @@ a subquery excludes none, and neither does a parameter of a generic plan. So eve
 one of three things:
 
 - It has the keys of its runs: `ON_DAYS(column)` in its text is replaced by `Days.bind`.
-- It searches live runs: it reads the view `live_runs` (`live_runs.py`).
+- It searches live runs: it reads the view `live_runs` (`schema/live_runs.py`).
 - It searches the history: `scan` executes it for a few days at a time.
 
 A comparison of `scheduled_at` with one parameter also suffices, in a session with custom plans.
@@ -175,6 +175,11 @@ def scan(
             yield from rows
         if split < end and oldest_first:
             yield from list(read(Days(((split, end),))))
+
+
+def all_windows(conn: Connection[Any]) -> list[Days]:
+    """Return ranges of at most MAX_DAYS days that contain every existing day, for work that writes."""
+    return _windows(conn, _FIRST_DAY, _END_DAY, oldest_first=True)
 
 
 def _windows(conn: Connection[Any], first: int, end: int, oldest_first: bool) -> list[Days]:

@@ -1,0 +1,35 @@
+"""Search for stuck runs. It reads every run that waits, which takes too long for the firing thread."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from beatshard.firing.shard_loop import ShardLoop
+from beatshard.services.periodic_service import SESSION, PeriodicService
+from tocsin.config.settings import Settings
+from tocsin.store.attempts import reaping
+from tocsin.store.shards.connections import CUSTOM_PLANS
+
+
+class Sweeper(PeriodicService):
+    """Service that makes runs due that wait for nothing, and has unclaimed runs published again."""
+
+    interval = 30.0
+
+    def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
+        super().__init__("sweeper", SESSION | CUSTOM_PLANS)
+        self._loops, self._settings = loops, settings
+
+    def run_round(self) -> float | None:
+        """Sweep each shard; continue soon if a broker may have lost a whole queue, or no partition is owned yet."""
+        loops = [loop for loop in self._loops if loop.owned and not loop.down]
+        has_more = [self.attempt(f"shard {loop.shard.name}", self._sweep, loop) for loop in loops]
+        return self._settings.reap_interval if any(has_more) or not loops else None
+
+    def _sweep(self, loop: ShardLoop) -> bool:
+        conn, owned = self._connections.to(loop.shard), loop.epochs
+        keys = reaping.unclaimed(conn, owned, older_than=self._settings.republish_after)
+        loop.republish(keys)
+        if reaping.release_stuck(conn, owned):
+            loop.wake()
+        return len(keys) >= reaping.PAGE

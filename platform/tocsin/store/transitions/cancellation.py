@@ -1,0 +1,56 @@
+"""Statements that end runs on request, or for a newer run of their job.
+
+The function `drop_runs` of the database does the same for the activities and children that a workflow gives up.
+"""
+
+from tocsin.model.status import NOT_STOPPED
+from tocsin.store.run_sql.overlap_queue import REPEATS_FAILURE
+
+_RUNS = """partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = ANY(%(times)s::timestamptz[])
+  AND ON_DAYS(scheduled_at)"""
+
+# Index: runs_pkey of the scheduled days. For locked live runs that end without a worker.
+CANCEL = f"""
+UPDATE runs SET status = 'cancelled', reason = %(reason)s, cancel_requested = true, finished_at = (SELECT clock_timestamp()),
+       error = %(error)s::text || CASE WHEN suspension = 'callback' OR poll_url IS NOT NULL THEN '; {NOT_STOPPED}' ELSE '' END,
+       lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, sent_secrets = NULL, suspension = NULL
+WHERE {_RUNS} AND finished_at IS NULL
+"""
+
+# Index: runs_pkey of the scheduled days. The worker ends the run when a heartbeat returns the request.
+REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_RUNS} AND lease_token IS NOT NULL"
+
+# Index: runs_limited. Policy `cancel_running`: ends all runs before the newest one, except repairs. A run
+# that no worker executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger
+# has no effect.
+REPLACE = f"""
+WITH others AS MATERIALIZED (
+    SELECT r.partition_id, r.job_id, r.scheduled_at,
+           r.status = 'running' AND r.suspension IS NULL AS asked
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(newest)s::timestamptz[]) AS k (partition_id, job_id, newest)
+    JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at < k.newest
+    WHERE r.limited AND (r.status IN ('waiting', 'queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
+      AND ON_DAYS(r.scheduled_at) AND NOT {REPEATS_FAILURE}
+    ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
+)
+UPDATE runs r SET cancel_requested = true, status = CASE WHEN o.asked THEN r.status WHEN r.status = 'waiting' THEN 'skipped' ELSE 'cancelled' END,
+       reason = CASE WHEN o.asked AND r.cancel_requested THEN r.reason ELSE 'replaced' END,
+       finished_at = CASE WHEN NOT o.asked THEN %(now)s::timestamptz END,
+       lease_token = CASE WHEN o.asked THEN r.lease_token END, lease_expires_at = CASE WHEN o.asked THEN r.lease_expires_at END,
+       deadline_at = CASE WHEN o.asked THEN r.deadline_at END, sent_secrets = CASE WHEN o.asked THEN r.sent_secrets END,
+       suspension = NULL
+FROM others o
+WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at AND ON_DAYS(r.scheduled_at)
+RETURNING r.job_id, r.scheduled_at, o.asked
+"""
+
+# Index: runs_limited. Policy `skip`: ends the oldest run that waits for a worker's return, as that worker
+# would end a missed one.
+DROP_OLDEST = f"""
+UPDATE runs x SET status = 'skipped', reason = 'replaced', attempt = 1, error = %(error)s, finished_at = %(now)s
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[]) AS k (partition_id, job_id), LATERAL (
+    SELECT min(r.scheduled_at) AS scheduled_at FROM live_runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
+      AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule' AND NOT {REPEATS_FAILURE} GROUP BY r.job_id
+) oldest
+WHERE x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = oldest.scheduled_at AND ON_DAYS(x.scheduled_at)
+"""

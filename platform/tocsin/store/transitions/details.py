@@ -1,0 +1,86 @@
+"""Statements that change a run and keep its status. Those of workers follow the rules of `attempts`."""
+
+# Index: runs_pkey of the scheduled day. For a poison run, whose claim leaves the start time empty: if the worker dies, only
+# the started run loses an attempt, because the others were only claimed. Repeating it only updates the start time.
+START_POISON_RUN = """
+UPDATE runs SET attempt_started_at = clock_timestamp()
+WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND attempt = %s AND lease_token = %s
+"""
+
+# Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. The lease is not renewed
+# beyond the deadline: a worker that hangs but still sends heartbeats cannot keep a run for ever. A run awaiting a callback
+# has its lease until the deadline, which a late heartbeat must not shorten.
+HEARTBEAT = """
+WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
+    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
+                         %(tokens)s::uuid[]) AS a (partition_id, job_id, scheduled_at, attempt, token)
+    ORDER BY partition_id, job_id, scheduled_at
+)
+UPDATE runs r SET lease_expires_at = least(c.now + %(lease)s, r.deadline_at + %(grace)s,
+                                           c.now + (r.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second')
+FROM held h, clock c
+WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
+  AND ON_DAYS(r.scheduled_at) AND r.attempt = h.attempt AND r.lease_token = h.token
+  AND r.suspension IS NULL
+RETURNING r.job_id, r.scheduled_at, r.cancel_requested
+"""
+
+# Index: runs_pkey. An extension restarts the timeout, within the limit of all attempts. A run awaiting a callback has its
+# lease until the deadline.
+PROGRESS = """
+UPDATE runs r SET progress = coalesce(%(percent)s, r.progress), progress_note = coalesce(%(note)s, r.progress_note),
+       deadline_at = CASE WHEN %(extend)s THEN e.until ELSE r.deadline_at END,
+       lease_expires_at = CASE WHEN %(extend)s AND r.suspension = 'callback' THEN e.until
+                               ELSE r.lease_expires_at END
+FROM jobs j CROSS JOIN LATERAL (
+    SELECT least(clock_timestamp() + coalesce((q.own ->> 'timeoutSec')::float8 * 1000000, j.timeout_us) * interval '1 microsecond',
+                 q.started_at + (coalesce(q.own, j.definition) #>> '{retryPolicy,totalSec}')::float8 * interval '1 second') AS until
+    FROM runs q WHERE q.partition_id = %(partition)s AND q.job_id = %(job)s AND q.scheduled_at = %(scheduled_at)s
+) e
+WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
+  AND j.partition_id = r.partition_id AND j.job_id = r.job_id AND r.lease_token = %(token)s
+"""
+
+# Index: runs_pkey of the scheduled days. Details that an activity sent with its heartbeat, for its next attempt.
+NOTE = """
+UPDATE runs r SET own = jsonb_set(r.own, '{task,activity,details}', k.details)
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[], %(details)s::jsonb[])
+     AS k (partition_id, job_id, scheduled_at, token, details)
+WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+  AND ON_DAYS(r.scheduled_at) AND r.lease_token = k.token
+"""
+
+# Index: runs_pkey of the scheduled day.
+EXTEND = """
+UPDATE runs SET deadline_at = greatest(deadline_at, clock_timestamp() + %s)
+WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = %s
+"""
+
+# Index: runs_pkey of the scheduled days. Stores labels set by the code of workflows; after STORE_TASKS, in the same transaction.
+LABEL = """
+UPDATE runs r SET labels = jsonb_strip_nulls(coalesce(r.labels, '{}') || k.labels)
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(labels)s::jsonb[])
+     AS k (partition_id, job_id, scheduled_at, labels)
+WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at)
+"""
+
+# Index: runs_pkey of the scheduled day. The end of the workflow task replaces `wait_state`, and so removes the mark.
+DELAY_MESSAGES = """
+UPDATE runs SET wait_state = (coalesce(wait_state::jsonb, '{}') || jsonb_build_object('closingUntil', clock_timestamp() + %s))::json
+WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = %s
+"""
+
+_RUN = "partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s"
+# Index: runs_pkey of the day. Gives a new run what it takes over from the run that it repeats.
+INHERIT = f"UPDATE runs SET kept_time = %(kept_time)s, upstreams = %(upstreams)s::jsonb WHERE {_RUN}"
+
+# Index: runs_queued, runs_leased. In the target of a move; see `moves/sql.py`: SETTLE_PARTITIONS.
+SETTLE_QUEUED = """
+UPDATE runs SET fired_at = clock_timestamp()
+WHERE partition_id BETWEEN %(first)s AND %(last)s AND ON_DAYS(scheduled_at) AND status = 'queued' AND fired_at > clock_timestamp()
+"""
+SETTLE_RUNNING = """
+UPDATE runs SET lease_expires_at = clock_timestamp() + %(grace)s
+WHERE partition_id BETWEEN %(first)s AND %(last)s AND ON_DAYS(scheduled_at) AND status = 'running'
+  AND lease_expires_at < clock_timestamp() + %(grace)s
+"""
