@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, func
 
 from beatshard.celery_beat import entries
 from beatshard.celery_beat.synchronize import existing_jobs, put, remove
@@ -22,6 +22,7 @@ from tocsin.model.celery_task import ROW_JOB, job_of_entry
 from tocsin.model.problems import parse_job
 from tocsin.model.status import Reason, RunOrigin, RunStatus
 from tocsin.store.jobs import Job
+from tocsin.store.jobs.past_runs import newest_runs
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import runs
 from tocsin.store.shards import transactions
@@ -91,8 +92,9 @@ class SentTasks:
 
     def _last_sent(self, job: Job) -> datetime | None:
         """Index: runs_pkey. Cost: one probe in each day, back to the newest run."""
-        partition = partition_of(job.job_id)
-        newest = select(func.max(runs.c.scheduled_at)).where(
-            runs.c.partition_id == partition, runs.c.job_id == job.job_id, runs.c.origin == RunOrigin.SCHEDULE
-        )
-        return transactions.at(self.shards, partition, lambda conn, _: conn.execute(newest).scalar())
+
+        def read(conn: Connection, _: object) -> datetime | None:
+            newest = newest_runs(conn, {job.job_id: None}, condition=f"origin = '{RunOrigin.SCHEDULE}'")
+            return newest[job.job_id][0].scheduled_at if newest else None
+
+        return transactions.at(self.shards, partition_of(job.job_id), read)

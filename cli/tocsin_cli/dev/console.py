@@ -9,12 +9,14 @@ from __future__ import annotations
 import json
 import re
 import sys
+from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import psycopg
 
 from tocsin.embedded import EmbeddedPostgres
+from tocsin.store.schema.day_ranges import scan
 from tocsin_cli.dev.samples import CANARY
 
 _LEVEL = re.compile(r"\b(DEBUG|INFO|WARNING|ERROR|CRITICAL)\b")
@@ -23,8 +25,8 @@ _NAME_WIDTH = 7
 # Scans all runs, which is fast enough on a developer's machine.
 _COUNT = """
 SELECT r.status, count(*) FROM runs r JOIN jobs j USING (partition_id, job_id)
-WHERE j.name <> %s AND r.created_at >= pg_postmaster_start_time()
-GROUP BY r.status ORDER BY r.status
+WHERE j.name <> %s AND r.created_at >= pg_postmaster_start_time() AND ON_DAYS(r.scheduled_at)
+GROUP BY r.status
 """
 
 
@@ -137,9 +139,15 @@ class Banner:
 
 def since_start(postgres: EmbeddedPostgres) -> str:
     """Return a summary such as `stopped; runs: 12 succeeded, 1 failed`."""
+    counts: Counter[str] = Counter()
     try:
         with psycopg.connect(postgres.libpq_url, connect_timeout=2) as connection:
-            rows = connection.execute(_COUNT, [CANARY]).fetchall()
+            for status, count in scan(
+                connection, lambda days: connection.execute(days.bind(_COUNT), [CANARY])
+            ):
+                counts[status] += count
     except psycopg.Error:  # the database has already stopped
         return "stopped"
-    return "stopped; runs: " + (", ".join(f"{count} {status}" for status, count in rows) or "none")
+    return "stopped; runs: " + (
+        ", ".join(f"{count} {status}" for status, count in sorted(counts.items())) or "none"
+    )

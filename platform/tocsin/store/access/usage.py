@@ -14,10 +14,10 @@ from tocsin.store.shards import Shard, ShardMap, transactions
 
 _OF_JOB = "o.partition_id = j.partition_id AND o.job_id = j.job_id"
 _AT = "(definition #>> '{schedule,at}')::timestamptz"
-# A one-off job whose time has passed and whose run has ended. Index: triggers_job, runs_pkey of that day.
+# A one-off job whose time has passed and whose run has ended. Index: triggers_job, runs_pkey.
 _HAS_ENDED = f"""CASE WHEN {ONE_OFF_SQL} THEN {_AT} < clock_timestamp()
     AND NOT EXISTS (SELECT FROM triggers o WHERE {_OF_JOB} OFFSET 0)
-    AND NOT EXISTS (SELECT FROM runs o WHERE {_OF_JOB} AND o.scheduled_at = {_AT} AND o.finished_at IS NULL OFFSET 0)
+    AND NOT EXISTS (SELECT FROM live_runs o WHERE {_OF_JOB} AND o.scheduled_at = {_AT} OFFSET 0)
     ELSE false END"""
 _JOBS = f"""
 SELECT count(*) FROM jobs j WHERE namespace = :team AND deleted_at IS NULL AND NOT {_HAS_ENDED}
@@ -31,9 +31,9 @@ _AMONG = text(f"""{_JOBS} AND partition_id = ANY(CAST(:partitions AS int2[]))
   AND (name = ANY(CAST(:names AS text[])) OR job_id = ANY(CAST(:ids AS uuid[])))
 """)
 _LOCK = text("SELECT pg_advisory_xact_lock(hashtext('tocsin quota'), hashtext(:team))")
-# Index: runs_queued and runs_leased of each day, jobs_pkey. Cost: the queued and running runs of all teams.
+# Index: runs_queued and runs_leased, jobs_pkey. Cost: the queued and running runs of all teams.
 _LIVE = text("""
-SELECT count(*) FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
+SELECT count(*) FROM live_runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE r.status IN ('queued', 'running') AND r.task_kind <> 'workflow' AND j.namespace = :team
 """)
 # Index: permits_pkey.

@@ -7,11 +7,13 @@ Rows of deleted jobs are not listed or counted.
 A redriven run is the same run: it keeps its scheduled time, its ID and its attempts, and gets as many new attempts as
 its job's policy allows. Large sets are processed in batches, each a transaction of one shard; if a shard fails, an
 error reports that the rest was not done.
+
+Weakness: each request first reads all dead runs of the requested period, to learn which days of `runs` it needs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -28,7 +30,9 @@ from tocsin.store.dependencies import states
 from tocsin.store.jobs import JobRef, records, workflow_id_locks
 from tocsin.store.runs import sql
 from tocsin.store.runs.causes import cause_of
+from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.manual import key_of
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.transactions import database_now, driver
@@ -76,7 +80,7 @@ def page(
 ) -> list[DeadRun]:
     """Return dead runs that failed before `before`, newest first.
 
-    Index: dead_runs_newest. Cost: one statement per shard.
+    Index: dead_runs_newest. Cost: one statement for each shard and group of days.
     """
     runs_found: dict[RunKey, DeadRun] = {}
     statement = _select(run_filter).order_by(
@@ -86,8 +90,15 @@ def page(
         at, key = before
         position = tuple_(dead_runs.c.failed_at, dead_runs.c.job_id, dead_runs.c.scheduled_at)
         statement = statement.where(position < tuple_(at, key.job_id, key.scheduled_at))
+
+    def read(conn: Connection) -> list[Any]:
+        def newest(days: Days) -> Iterable[Any]:
+            return conn.execute(_on_days(statement, days).limit(limit))
+
+        return list(read_each(conn, _day_groups(conn, run_filter), newest))
+
     for shard in shards.shards:
-        for row in transactions.run(shard, lambda conn: conn.execute(statement.limit(limit)).all()):
+        for row in transactions.run(shard, read):
             run = _dead_run(row)
             runs_found[run.key] = run  # a run that is being moved is in two shards
     order = sorted(runs_found.values(), key=lambda run: (run.failed_at, run.key), reverse=True)
@@ -106,6 +117,14 @@ def _select(run_filter: Filter) -> Any:
     )  # fmt: skip
 
 
+def _day_groups(conn: Connection, run_filter: Filter) -> list[Days]:
+    return day_groups(conn, dead_runs, *_own_conditions(run_filter))
+
+
+def _on_days(statement: Any, days: Days) -> Any:
+    return statement.where(days.clause(dead_runs.c.scheduled_at), days.clause(runs.c.scheduled_at))
+
+
 def _same(table: Any, *names: str) -> Any:
     return and_(*(table.c[name] == dead_runs.c[name] for name in names))
 
@@ -113,7 +132,7 @@ def _same(table: Any, *names: str) -> Any:
 def _conditions(run_filter: Filter) -> list[Any]:
     conditions = [jobs.c.namespace == run_filter.namespace, jobs.c.deleted_at.is_(None)]
     if run_filter.job is not None:
-        conditions += [dead_runs.c.partition_id == run_filter.job.partition, records.matching(run_filter.job)]
+        conditions.append(records.matching(run_filter.job))
     if run_filter.owner is not None:
         conditions.append(jobs.c.owner == run_filter.owner)
     if run_filter.reasons:
@@ -122,6 +141,14 @@ def _conditions(run_filter: Filter) -> list[Any]:
         conditions.append(cause_of(runs) == run_filter.cause)
     if run_filter.is_workflow is not None:
         conditions.append((runs.c.task_kind == WORKFLOW) == run_filter.is_workflow)
+    return conditions + _own_conditions(run_filter)
+
+
+def _own_conditions(run_filter: Filter) -> list[Any]:
+    """Return the conditions that need no other table than `dead_runs`."""
+    conditions: list[Any] = []
+    if run_filter.job is not None:
+        conditions.append(dead_runs.c.partition_id == run_filter.job.partition)
     if run_filter.start is not None:
         conditions.append(dead_runs.c.failed_at >= run_filter.start)
     if run_filter.end is not None:
@@ -148,10 +175,19 @@ def _dead_run(row: Any) -> DeadRun:
 
 def count(shards: ShardMap, run_filter: Filter) -> int:
     """Return the number of dead runs, at most MAX_COUNTED_RUNS per shard."""
-    counted = select(func.count()).select_from(_select(run_filter).limit(MAX_COUNTED_RUNS).subquery())
-    return sum(
-        transactions.run(shard, lambda conn: conn.execute(counted).scalar_one()) for shard in shards.shards
-    )
+
+    def read(conn: Connection) -> int:
+        total = 0
+
+        def count_on(days: Days) -> Iterable[int]:
+            matching = _on_days(_select(run_filter), days).limit(MAX_COUNTED_RUNS - total)
+            return conn.scalars(select(func.count()).select_from(matching.subquery()))
+
+        for part in read_each(conn, _day_groups(conn, run_filter), count_on):
+            total += part
+        return total
+
+    return sum(transactions.run(shard, read) for shard in shards.shards)
 
 
 def redrive(shards: ShardMap, run_filter: Filter) -> tuple[int, list[RunKey]]:
@@ -222,19 +258,21 @@ def check_count(shards: ShardMap, run_filter: Filter, expected: int) -> None:
         )
 
 
-def _in_shard(shard: Shard, run_filter: Filter, batch: Callable[[Connection, Any], tuple[int, int]]) -> int:
+def _in_shard(shard: Shard, run_filter: Filter, batch: Callable[..., tuple[int, int]]) -> int:
     """Process the runs that have failed until now; runs that fail again meanwhile stay on the list.
 
-    `batch` receives the statement that selects the next runs, and returns how many it has found and processed.
+    `batch` receives the connection and the `statement` that selects the next runs, and returns how many it
+    has found and processed.
     """
     cut = transactions.run(shard, database_now)
-    statement = _select(run_filter).where(dead_runs.c.failed_at <= cut).limit(BATCH)
+    failed = _select(run_filter).where(dead_runs.c.failed_at <= cut).limit(BATCH)
     total = 0
-    while True:
-        batch_size, processed = transactions.run(shard, lambda conn: batch(conn, statement))
-        total += processed
-        if not batch_size:
-            return total
+    for days in transactions.run(shard, partial(_day_groups, run_filter=run_filter)):
+        batch_size = BATCH
+        while batch_size:
+            batch_size, processed = transactions.run(shard, partial(batch, statement=_on_days(failed, days)))
+            total += processed
+    return total
 
 
 def _keys(conn: Connection, statement: Any) -> list[RunKey]:
@@ -250,7 +288,7 @@ def _forget(conn: Connection, keys: Sequence[RunKey]) -> list[RunKey]:
 def _redrive(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> int:
     arguments = _arguments(keys)
     driver(conn).execute(sql.SHARE_JOBS, arguments)
-    count = driver(conn).execute(sql.REDRIVE, arguments).rowcount
+    count = driver(conn).execute(Days.of_keys(keys).bind(sql.REDRIVE), arguments).rowcount
     states.refresh(driver(conn), shards, keys)
     driver(conn).execute(NOTIFY)
     return count

@@ -29,6 +29,7 @@ from tocsin.store.jobs.listing import (
     matches,
     search_conditions,
 )
+from tocsin.store.jobs.past_runs import newest_runs
 from tocsin.store.jobs.records import Job, job_of, select_jobs
 from tocsin.store.schema.tables import dead_runs, jobs, triggers
 from tocsin.store.shards import ShardMap, transactions
@@ -43,18 +44,14 @@ State = Literal["all", "active", "paused", "failing"]
 Order = Literal["name", "owner", "next", "newest"]
 _NEVER = datetime.max.replace(tzinfo=UTC)
 
-# Index: dead_runs_pkey, one probe per job; runs_pkey for the jobs with an unresolved failure.
-_FAILING = text("""
-SELECT k.job_id FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[])) AS k (partition_id, job_id)
+# Index: dead_runs_pkey, one probe per job.
+_LAST_FAILURES = text("""
+SELECT k.job_id, d.scheduled_at
+FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[])) AS k (partition_id, job_id)
 CROSS JOIN LATERAL (
     SELECT scheduled_at FROM dead_runs d
     WHERE d.partition_id = k.partition_id AND d.job_id = k.job_id ORDER BY scheduled_at DESC LIMIT 1
 ) d
-WHERE (
-    SELECT 1 FROM runs r
-    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at > d.scheduled_at
-      AND r.status = 'succeeded' LIMIT 1
-) IS NULL
 """)
 
 
@@ -151,7 +148,8 @@ def _failing(conn: Connection, rows: Sequence[Any]) -> list[Any]:
     """Return the jobs that have an unresolved failure and no success with a later scheduled time."""
     job_ids = [row.job_id for row in rows]
     keys = {"partitions": array([partition_of(job_id) for job_id in job_ids]), "jobs": array(job_ids)}
-    failing = set(conn.scalars(_FAILING, keys))
+    failures = {row.job_id: row.scheduled_at for row in conn.execute(_LAST_FAILURES, keys)}
+    failing = failures.keys() - newest_runs(conn, failures, condition="status = 'succeeded'").keys()
     return [row for row in rows if row.job_id in failing]
 
 

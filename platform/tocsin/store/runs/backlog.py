@@ -22,15 +22,16 @@ SELECT DISTINCT tier, pool, task_kind FROM (
     SELECT tier, pool, task_kind FROM jobs WHERE deleted_at IS NULL ORDER BY job_id DESC LIMIT %s
 ) newest
 """
-# Index: runs_queued of each day, jobs_pkey. Cost: only the queued runs.
+# Index: runs_queued, jobs_pkey. Cost: only the queued runs.
 _QUEUED = f"""
 SELECT r.tier, {POOL}, r.task_kind, count(*), clock_timestamp() - min(r.fired_at)
-FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
+FROM live_runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE r.status = 'queued' GROUP BY 1, 2, 3
 """
-# Indexes: runs_queued and runs_leased of each day. Cost: one index entry per run.
+# Indexes: runs_queued and runs_leased. Cost: one index entry per run.
 ACTIVE = """
-SELECT (SELECT count(*) FROM runs WHERE status = 'queued') + (SELECT count(*) FROM runs WHERE status = 'running')
+SELECT (SELECT count(*) FROM live_runs WHERE status = 'queued')
+     + (SELECT count(*) FROM live_runs WHERE status = 'running')
 """
 # The table is small.
 _SERVED = """

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import Text, case, cast, func, literal_column, select
+from sqlalchemy import Text, case, cast, func, literal_column, null, select
 
 from tocsin.model.cause import NO_DETAIL
 from tocsin.model.status import Reason, RunStatus
@@ -22,7 +22,11 @@ MAX_CAUSE = 300  # characters
 
 
 def cause_of(run: Any) -> Any:
-    """Return the cause of each row of `runs`, or of a subquery of it. Cost: a probe of jobs_pkey for each row."""
+    """Return the cause of each row of `runs`, or of a subquery of it. Cost: a probe of jobs_pkey for each row.
+
+    The view `live_runs` has no HTTP status, so it is suitable only for queued and waiting runs.
+    """
+    http_status = run.c.get("http_status", null())
     job = jobs.alias("j")
     is_held = run.c.status == RunStatus.WAITING
     reason = case(
@@ -37,7 +41,7 @@ def cause_of(run: Any) -> Any:
         else_=literal_column(TARGET_SQL),
     )
     detail = case(
-        (reason == Reason.HTTP_STATUS, func.coalesce(cast(run.c.http_status, Text), NO_DETAIL)),
+        (reason == Reason.HTTP_STATUS, func.coalesce(cast(http_status, Text), NO_DETAIL)),
         (reason == Reason.EXIT_CODE, _part_of_error(run, r"code (\d{1,3})")),
         (
             reason.in_((Reason.RAISED, Reason.PERMANENT)),

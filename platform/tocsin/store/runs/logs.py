@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tocsin.ids import RunKey
+from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards.async_connections import Connection as WorkerConnection
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ DELETE FROM run_logs l USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(
                                     %(attempts)s::int4[], %(firsts)s::int4[])
        AS k (partition_id, job_id, scheduled_at, attempt, first_line)
 WHERE l.partition_id = k.partition_id AND l.job_id = k.job_id AND l.scheduled_at = k.scheduled_at
-  AND l.attempt = k.attempt AND l.first_line = k.first_line
+  AND l.attempt = k.attempt AND l.first_line = k.first_line AND ON_DAYS(l.scheduled_at)
 """
 _FIRST = """
 SELECT lines FROM run_logs
@@ -70,10 +71,11 @@ async def put(conn: WorkerConnection, chunks: Sequence[Chunk], forget: Sequence[
     """Store chunks, and delete others that were stored before."""
     if chunks:
         await conn.execute(_PUT, _arguments(chunks))
-    if forget:
-        arguments = _arguments(forget)
+    for group in groups(forget, lambda chunk: chunk.key):
+        arguments = _arguments(group)
         await conn.execute(
-            _FORGET, {name: arguments[name] for name in arguments if name not in ("lasts", "lines")}
+            Days.of_keys(chunk.key for chunk in group).bind(_FORGET),
+            {name: arguments[name] for name in arguments if name not in ("lasts", "lines")},
         )
 
 

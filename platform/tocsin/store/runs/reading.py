@@ -1,22 +1,23 @@
 """Read runs: a single one with its attempts and output, or the history of a job, newest first.
 
-Every statement restricts the partition and the job, and sets an upper bound for the scheduled time, so that it walks
-the primary key of one day after the other and stops at the limit. `attempts` contains all attempts but the last one,
-which is read from the run's own row.
+Every statement restricts the partition, the job and the days, so that it walks the primary key of one day after the
+other and stops at the limit. `attempts` contains all attempts but the last one, which is read from the run's own row.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
+from itertools import islice
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, TypeVar
 from uuid import UUID
 
 from psycopg import AsyncConnection
-from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, exists, func, or_, select
+from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, exists, func, or_, select, text
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
@@ -24,23 +25,27 @@ from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
-from tocsin.model.status import FINAL, REASONS_WITH_TRACEBACK, RunStatus, TriggerKind
+from tocsin.model.status import FINAL, LIVE, REASONS_WITH_TRACEBACK, RunStatus, TriggerKind
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.run_sql.accounts import maintenance_since, maintenance_sql
 from tocsin.store.run_sql.held_runs import HELD_UNTIL, HELD_UNTIL_SQL
 from tocsin.store.runs.causes import cause_of
+from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.runs.output import Output
-from tocsin.store.schema.tables import Instant, attempts, dead_runs, jobs, runs, triggers
+from tocsin.store.schema.day_ranges import Days, groups, read_in_groups, scan
+from tocsin.store.schema.tables import Instant, attempts, dead_runs, jobs, old_live_runs, runs, triggers
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
 
+T = TypeVar("T")
 _LONG = ("output", "output_type", "changed_task", "begun_task", "traceback", "wait_state")
+_HORIZON = text("SELECT nullif(live_horizon(), '-infinity')")
 _NULLS = dict.fromkeys(runs.c.keys())
 _OF_RUN = """x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = k.scheduled_at
-          AND x.scheduled_at BETWEEN %(low)s AND %(high)s"""
+          AND ON_DAYS(x.scheduled_at)"""
 # Index: the primary keys, triggers_job. The output is that of the last attempt that had one. The last event of a
 # workflow has its traceback, if it is a failure.
 _GET = f"""
@@ -111,7 +116,7 @@ class Run:
 
 def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> Run:
     """Return a run with its output and tracebacks. Raises NotFoundError, or GoneError past the retention."""
-    for row in named_rows(driver(conn), _GET, key_arguments([key])):
+    for row in named_rows(driver(conn), Days.of_keys([key]).bind(_GET), key_arguments([key])):
         if row.namespace == namespace:
             return _run_of(key, row)
     if key.scheduled_at < database_now(conn) - retention:
@@ -120,8 +125,14 @@ def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> 
 
 
 async def get_all(conn: AsyncConnection[Any], keys: Sequence[RunKey]) -> list[Run | None]:
-    """Return runs of any team as `get` does, in one statement; None for those that this shard does not have."""
-    cursor = await execute_long(conn, _GET, key_arguments(keys), named_rows=True)
+    """Return runs of any team as `get` does, in one statement.
+
+    The result has None for a run that this shard does not have, and for the oldest runs if the keys have too many
+    days for one statement. The caller then uses `get`.
+    """
+    newest, *_ = groups(keys, lambda key: key)
+    statement = Days.of_keys(newest).bind(_GET)
+    cursor = await execute_long(conn, statement, key_arguments(keys), named_rows=True)
     rows = {row.n: row for row in await cursor.fetchall()}
     return [_run_of(key, rows[n]) if n in rows else None for n, key in enumerate(keys, start=1)]
 
@@ -163,8 +174,8 @@ def _run_of(key: RunKey, row: Any) -> Run:
     )
 
 
-def _time(text: str | None) -> Any:
-    return text and datetime.fromisoformat(text)
+def _time(value: str | None) -> Any:
+    return value and datetime.fromisoformat(value)
 
 
 def just_started(key: RunKey, job_name: str, tier: str, kind: str, delay: timedelta = timedelta(0)) -> Run:
@@ -211,42 +222,78 @@ class RunFilter:
 def history(conn: Connection, job_id: UUID, run_filter: RunFilter, limit: int) -> list[Run]:
     """Return at most `limit` runs of a job, newest scheduled time first. Index: runs_pkey of each day, backwards.
 
-    Cost: all rows read until `limit` of them match; a rare status reads the job's whole history.
+    Cost: all rows read until `limit` of them match; a rare final status reads the job's whole history.
     """
-    of_job = (runs.c.partition_id == partition_of(job_id), runs.c.job_id == job_id, *conditions(run_filter))
-    statement = _select().where(*of_job).order_by(runs.c.scheduled_at.desc()).limit(limit)
-    return assembled(conn, conn.execute(statement).all())
+
+    def of_job(table: Any) -> list[Any]:
+        return [table.c.partition_id == partition_of(job_id), table.c.job_id == job_id]
+
+    matching = _select().where(*of_job(runs), *conditions(run_filter))
+    statement = matching.order_by(runs.c.scheduled_at.desc()).limit(limit)
+
+    def read(days: Days) -> Iterable[Row[Any]]:
+        return conn.execute(statement.where(days.clause(runs.c.scheduled_at)))
+
+    return assembled(conn, list(islice(scan_matching(conn, run_filter, of_job, read), limit)))
 
 
-def conditions(run_filter: RunFilter) -> list[Any]:
-    """Return the filter's conditions on `runs`."""
+def scan_matching(
+    conn: Connection,
+    run_filter: RunFilter,
+    of_jobs: Callable[[Any], list[Any]],
+    read: Callable[[Days], Iterable[T]],
+) -> Iterator[T]:
+    """Yield the rows that `read` returns for the days that can have matching runs, newest days first, lazily.
+
+    `of_jobs` returns the conditions that select the jobs' rows in a table. Live runs and unresolved failures are
+    listed in tables without days, so a search for them omits all other old days.
+    """
+    low, high = run_filter.start, run_filter.before
+    if run_filter.is_unresolved:
+        in_span = Days.between(low, high).clause(dead_runs.c.scheduled_at)
+        yield from read_each(conn, day_groups(conn, dead_runs, in_span, *of_jobs(dead_runs)), read)
+        return
+    is_live = run_filter.statuses and LIVE.issuperset(run_filter.statuses)
+    horizon = conn.scalar(_HORIZON) if is_live else None
+    if horizon is None or (low is not None and low >= horizon):
+        yield from scan(driver(conn), read, low=low, high=high)
+        return
+    yield from scan(driver(conn), read, low=horizon, high=high)
+    # The copies lack a column of the cause.
+    criteria = [*of_jobs(old_live_runs), *conditions(replace(run_filter, cause=None), old_live_runs)]
+    old_days = day_groups(conn, old_live_runs, old_live_runs.c.scheduled_at < horizon, *criteria)
+    yield from read_each(conn, old_days, read)
+
+
+def conditions(run_filter: RunFilter, table: Any = runs) -> list[Any]:
+    """Return the filter's conditions on `runs`, or on a table or view of live runs."""
     clauses: list[Any] = [
         column.in_(values)
         for column, values in (
-            (runs.c.status, run_filter.statuses),
-            (runs.c.origin, run_filter.origins),
-            (runs.c.reason, run_filter.reasons),
+            (table.c.status, run_filter.statuses),
+            (table.c.origin, run_filter.origins),
+            (table.c.reason, run_filter.reasons),
         )
         if values
     ]
     if run_filter.is_held:  # a queue of workflows is meant to have waiting ones
         is_in_queue = and_(
-            runs.c.task_kind == "workflow", runs.c.origin != "schedule", runs.c.reason == "limit"
+            table.c.task_kind == "workflow", table.c.origin != "schedule", table.c.reason == "limit"
         )
         clauses.append(is_in_queue.is_not(True))
     if run_filter.start is not None:
-        clauses.append(runs.c.scheduled_at >= run_filter.start)
+        clauses.append(table.c.scheduled_at >= run_filter.start)
     if run_filter.before is not None:
-        clauses.append(runs.c.scheduled_at < run_filter.before)
+        clauses.append(table.c.scheduled_at < run_filter.before)
     if run_filter.in_progress is not None:
-        has_started = and_(runs.c.task_kind == WORKFLOW, runs.c.started_at.is_not(None))
-        in_progress = or_(runs.c.status == RunStatus.RUNNING, has_started)
+        has_started = and_(table.c.task_kind == WORKFLOW, table.c.started_at.is_not(None))
+        in_progress = or_(table.c.status == RunStatus.RUNNING, has_started)
         clauses.append(in_progress if run_filter.in_progress else ~in_progress)
     if run_filter.is_unresolved:
         failure = dead_runs.alias("failure")
-        clauses.append(exists().where(_same(runs, failure)).correlate(runs))
+        clauses.append(exists().where(_same(table, failure)).correlate(table))
     if run_filter.cause is not None:
-        clauses.append(cause_of(runs) == run_filter.cause)
+        clauses.append(cause_of(table) == run_filter.cause)
     return clauses
 
 
@@ -262,21 +309,12 @@ def _select() -> Any:
 
 
 def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
-    """Add attempts and pending triggers to runs, in two statements. Index: attempts_pkey, triggers_job."""
+    """Add attempts and pending triggers to runs. Index: attempts_pkey, triggers_job."""
     if not rows:
         return []
     past: dict[RunKey, list[Attempt]] = defaultdict(list)
-    keys = _key_table(rows)
-    days = attempts.c.scheduled_at.between(
-        min(row.scheduled_at for row in rows), max(row.scheduled_at for row in rows)
-    )
-    selected = (column for column in attempts.c if column.name != "traceback")
-    for row in conn.execute(
-        select(*selected)
-        .select_from(attempts)
-        .join(keys, _same(attempts, keys))
-        .where(days)
-        .order_by(attempts.c.attempt)
+    for row in read_in_groups(
+        driver(conn), rows, lambda row: key_of(row.job_id, row.scheduled_at), partial(_past_attempts, conn)
     ):
         past[key_of(row.job_id, row.scheduled_at)].append(_attempt(row, row.started_at))
     due = _due(conn, [row for row in rows if row.status == RunStatus.SCHEDULED])
@@ -297,6 +335,17 @@ def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
         )
         for key, row in rows_by_key
     ]
+
+
+def _past_attempts(conn: Connection, rows: Sequence[Row[Any]]) -> Iterable[Row[Any]]:
+    keys = _key_table(rows)
+    return conn.execute(
+        select(*(column for column in attempts.c if column.name != "traceback"))
+        .select_from(attempts)
+        .join(keys, _same(attempts, keys))
+        .where(Days.of(row.scheduled_at for row in rows).clause(attempts.c.scheduled_at))
+        .order_by(attempts.c.attempt)
+    )
 
 
 def _delay(row: Row[Any]) -> timedelta:

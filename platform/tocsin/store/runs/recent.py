@@ -9,8 +9,10 @@ Limitation: searching for a rare reason among millions of runs per day reads muc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from datetime import datetime
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -31,16 +33,18 @@ from sqlalchemy import (
 )
 
 from tocsin.ids import RunKey, partition_of, partition_of_name
-from tocsin.model.status import RunStatus
+from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.jobs.listing import JobFilter, deleted_ids, search_conditions
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import Run, RunFilter
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import PENDING_SQL, SUCCEEDED_SQL, UNUSUAL_SQL, jobs, runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.session import settings_sql
 
+_MICROSECOND = timedelta(microseconds=1)
 FEW_JOBS = 2_000
 FEW_NAMED_JOBS = 20_000  # more, because a search by time must read the row of each job for its name
 FIRST_CHUNK, MAX_CHUNK = 100, 10_000  # runs whose jobs are read in one query
@@ -91,18 +95,26 @@ def rows(
     run_criteria = reading.conditions(run_filter)
     if after is not None:
         run_criteria.append(_is_before(after.scheduled_at, after.job_id))
+        end = after.scheduled_at + _MICROSECOND
+        run_filter = replace(run_filter, before=min(run_filter.before or end, end))
     job_keys, statuses = None, run_filter.statuses or tuple(RunStatus)
     # Without a start, reading by job would read the whole history of each.
     if run_filter.start is not None or job_filter.name is not None or RunStatus.SUCCEEDED in statuses:
         job_keys = few_jobs(conn, job_criteria, FEW_JOBS if job_filter.name is None else FEW_NAMED_JOBS)
     read_by_index(conn)
     if job_keys is None:
-        return _by_time(conn, job_criteria, run_criteria, statuses, columns, limit)
-    matches = list(conn.execute(_by_job(job_keys, run_criteria, columns, limit)))
-    deleted = deleted_ids(conn, job_filter)
-    if deleted and (partitions is None or partition_of(deleted[0]) in partitions):
+
+        def read(days: Days) -> list[Any]:
+            criteria = [*run_criteria, days.clause(runs.c.scheduled_at)]
+            return _by_time(conn, job_criteria, criteria, statuses, columns, limit)
+
+        return list(islice(reading.scan_matching(conn, run_filter, lambda _: [], read), limit))
+    matches = _by_job(conn, job_keys, run_filter, run_criteria, columns, limit)
+    deleted, live_statuses = deleted_ids(conn, job_filter), tuple(sorted(LIVE.intersection(statuses)))
+    if deleted and live_statuses and (partitions is None or partition_of(deleted[0]) in partitions):
         unfinished = [*run_criteria, runs.c.finished_at.is_(None)]
-        matches += conn.execute(_by_job(_key_table(deleted), unfinished, columns, limit))
+        live_filter = replace(run_filter, statuses=live_statuses)
+        matches += _by_job(conn, _key_table(deleted), live_filter, unfinished, columns, limit)
         matches.sort(key=lambda row: (row.scheduled_at, row.job_id), reverse=True)
     return matches[:limit]
 
@@ -182,13 +194,31 @@ def _key_table(job_ids: Sequence[UUID]) -> Any:
     return keys.table_valued("partition_id", "job_id").render_derived()
 
 
-def _by_job(job_keys: Any, run_criteria: list[Any], columns: Columns, limit: int) -> Any:
-    of_job = select(runs).where(same_key(runs, job_keys), *run_criteria)
+def _by_job(
+    conn: Connection,
+    job_keys: Any,
+    run_filter: RunFilter,
+    run_criteria: list[Any],
+    columns: Columns,
+    limit: int,
+) -> list[Any]:
+    """Return the newest `limit` runs of these jobs that match `run_criteria`; `run_filter` selects the days."""
+
+    def read(days: Days) -> Iterable[Any]:
+        return conn.execute(_newest_of_jobs(job_keys, days, run_criteria, columns, limit))
+
+    matches = reading.scan_matching(conn, run_filter, lambda table: [same_key(table, job_keys)], read)
+    return list(islice(matches, limit))
+
+
+def _newest_of_jobs(job_keys: Any, days: Days, run_criteria: list[Any], columns: Columns, limit: int) -> Any:
+    on_days = select(runs).where(days.clause(runs.c.scheduled_at))
+    of_job = on_days.where(same_key(runs, job_keys), *run_criteria)
     job_runs = of_job.order_by(runs.c.scheduled_at.desc()).limit(limit).lateral()
     all_runs = select(job_runs).select_from(job_keys.join(job_runs, true()))
     page = all_runs.order_by(*_latest_first(job_runs)).limit(limit).subquery()
     if limit <= FIRST_CHUNK:  # read these few again by key, so that the search needs only the index
-        run = select(runs).where(same_key(runs, page, "scheduled_at")).limit(1).lateral()
+        run = on_days.where(same_key(runs, page, "scheduled_at")).limit(1).lateral()
         page = select(run).select_from(page.join(run, true())).subquery()
     with_jobs = page.outerjoin(jobs, same_key(jobs, page))
     return select(*columns(page)).select_from(with_jobs).order_by(*_latest_first(page))

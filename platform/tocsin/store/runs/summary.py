@@ -5,8 +5,8 @@ and grouping fields are read; names and errors are looked up for the few runs th
 determines the index:
 
 - Unresolved failures are in a separate table: `dead_runs_pkey` for a few jobs, otherwise `dead_runs_newest`.
-- Queued and waiting runs are in partial indexes: `runs_queued`, `runs_limited`, `gate_queue_requested`. Blocked runs
-  are in `upstream_waits`.
+- Queued and waiting runs are read from `live_runs`, by partial indexes: `runs_queued`, `runs_limited`,
+  `gate_queue_requested`. Blocked runs are in `upstream_waits`.
 - All other filters read the newest runs through `recent`.
 
 Weakness: for a team with many jobs and few failures, the unresolved failures of all teams are read.
@@ -33,9 +33,11 @@ from tocsin.store.concurrency import queue
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import reading, recent
 from tocsin.store.runs.causes import cause_of
+from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.recent import Columns, same_key
-from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, runs, upstream_waits
+from tocsin.store.schema.day_ranges import Days, read_in_groups
+from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, live_runs, runs, upstream_waits
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
@@ -59,7 +61,8 @@ _Fields = tuple[
 _NAMES_AND_ERRORS = f"""
 SELECT (SELECT name FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id),
        (SELECT left(error, {ERROR}) FROM runs r
-        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at)
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+          AND ON_DAYS(r.scheduled_at))
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) WITH ORDINALITY
      AS k (partition_id, job_id, scheduled_at, n)
 ORDER BY k.n
@@ -211,11 +214,12 @@ def _key(at: datetime, job: int) -> RunKey:
 def _add_names_and_errors(conn: Connection, groups: Collection[Group]) -> None:
     top_jobs = [job for group in groups for job in group.top_jobs]
     keys = list({group.newest for group in groups} | {job.newest for job in top_jobs})
-    if not keys:
-        return
-    rows = dict(
-        zip(keys, driver(conn).execute(_NAMES_AND_ERRORS, key_arguments(keys)).fetchall(), strict=True)
-    )
+
+    def read(part: Sequence[RunKey]) -> Iterable[tuple[RunKey, Any]]:
+        statement = Days.of_keys(part).bind(_NAMES_AND_ERRORS)
+        return zip(part, driver(conn).execute(statement, key_arguments(part)).fetchall(), strict=True)
+
+    rows = dict(read_in_groups(driver(conn), keys, lambda key: key, read))
     for group in groups:
         _, group.error = rows[group.newest]
     for job in top_jobs:
@@ -234,15 +238,23 @@ def _select_rows(
         job_criteria = recent.job_conditions(conn, job_filter, partitions)
         run_criteria = reading.conditions(replace(run_filter, is_unresolved=False))
         few_jobs = recent.few_jobs(conn, job_criteria, recent.FEW_JOBS)
-        return conn.execute(_unresolved(job_criteria, run_criteria, few_jobs, columns).limit(limit)).all()
+        of_jobs = [] if few_jobs is None else [same_key(dead_runs, few_jobs)]
+        in_span = Days.between(run_filter.start, run_filter.before).clause(dead_runs.c.scheduled_at)
+
+        def read(days: Days) -> Iterable[Any]:
+            return conn.execute(_unresolved(days, job_criteria, run_criteria, few_jobs, columns).limit(limit))
+
+        failures = read_each(conn, day_groups(conn, dead_runs, in_span, *of_jobs), read)
+        return sorted(failures, key=lambda row: row.failed_at, reverse=True)[:limit]
     if run_filter.is_held or (run_filter.statuses and HELD.issuperset(run_filter.statuses)):
-        criteria = [*recent.job_conditions(conn, job_filter, partitions), *reading.conditions(run_filter)]
+        job_criteria = recent.job_conditions(conn, job_filter, partitions)
+        criteria = [*job_criteria, *reading.conditions(run_filter, live_runs)]
         return conn.execute(_held(conn, job_filter.namespace, criteria, columns, limit)).all()
     return recent.rows(conn, job_filter, run_filter, columns, limit, partitions=partitions)
 
 
 def _unresolved(
-    job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any | None, columns: Columns
+    days: Days, job_criteria: list[Any], run_criteria: list[Any], few_jobs: Any | None, columns: Columns
 ) -> Any:
     """Return the query for failed runs that were neither redriven nor discarded, latest failure first.
 
@@ -255,9 +267,11 @@ def _unresolved(
         failures = select(dead_runs).join(job, true())
     else:
         failures = select(dead_runs).join(few_jobs, same_key(dead_runs, few_jobs))
-    latest = failures.order_by(dead_runs.c.failed_at.desc()).subquery()
-    run = select(runs).where(same_key(latest, runs, "scheduled_at"), *run_criteria).limit(1).lateral("run")
-    return select(*columns(run)).select_from(latest.join(run, true()))
+    on_days = failures.where(days.clause(dead_runs.c.scheduled_at))
+    latest = on_days.order_by(dead_runs.c.failed_at.desc()).subquery()
+    same_run = (same_key(latest, runs, "scheduled_at"), days.clause(runs.c.scheduled_at))
+    run = select(runs).where(*same_run, *run_criteria).limit(1).lateral("run")
+    return select(*columns(run), latest.c.failed_at).select_from(latest.join(run, true()))
 
 
 def _held(conn: Connection, namespace: str, criteria: list[Any], columns: Columns, limit: int) -> Any:
@@ -265,16 +279,19 @@ def _held(conn: Connection, namespace: str, criteria: list[Any], columns: Column
     limit_keys = [key for key in queue.limit_keys(driver(conn)) if key.startswith(f"{namespace}/")]
 
     def listed_in(table: Any) -> Any:
-        return table.join(runs, same_key(table, runs, "scheduled_at"))
+        return table.join(live_runs, same_key(table, live_runs, "scheduled_at"))
 
+    status, reason = live_runs.c.status, live_runs.c.reason
     sources = (
-        (runs, [runs.c.status == "queued"]),
-        (runs, [runs.c.limited, runs.c.status == "waiting", runs.c.reason.is_distinct_from("limit")]),
+        (live_runs, [status == "queued"]),
+        (live_runs, [live_runs.c.limited, status == "waiting", reason.is_distinct_from("limit")]),
         (listed_in(gate_queue), [gate_queue.c.gate.in_(limit_keys)]),
-        (listed_in(upstream_waits), [upstream_waits.c.namespace == namespace, runs.c.reason == "upstream"]),
+        (listed_in(upstream_waits), [upstream_waits.c.namespace == namespace, reason == "upstream"]),
     )
     parts = (
-        select(*columns(runs)).select_from(source.join(jobs, same_key(runs, jobs))).where(*held, *criteria)
+        select(*columns(live_runs))
+        .select_from(source.join(jobs, same_key(live_runs, jobs)))
+        .where(*held, *criteria)
         for source, held in sources
     )
     return union_all(*(select(part.limit(limit).subquery()) for part in parts)).limit(limit)

@@ -18,7 +18,7 @@ from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.ids import RunKey
 from tocsin.store.concurrency.sql import queue_order
 from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.tables import jobs, partitions, runs
+from tocsin.store.schema.tables import jobs, live_runs, partitions, runs
 
 MAX_BLOCKING_RUNS = 5  # blocking runs to return
 MAX_RUNS_AHEAD = 1_000  # maximum count of runs ahead
@@ -58,11 +58,13 @@ class Workers:
     running: int
 
 
-# Index: runs_limited of each day.
+# Index: runs_limited.
 def earlier_runs(conn: Connection, key: RunKey) -> list[Blocker]:
     """Return the active runs of the same job that its overlap policy counts."""
-    live = and_(runs.c.limited, runs.c.status.in_(("running", "queued", "scheduled")), runs.c.attempt > 0)
-    return _blockers(conn, _of_job(key).where(live).order_by(runs.c.scheduled_at).limit(MAX_BLOCKING_RUNS))
+    run = live_runs.c
+    active = and_(run.limited, run.status.in_(("running", "queued", "scheduled")), run.attempt > 0)
+    statement = _of_job(live_runs, key).where(active).order_by(run.scheduled_at)
+    return _blockers(conn, statement.limit(MAX_BLOCKING_RUNS))
 
 
 # Index: runs_pkey of the days between.
@@ -75,18 +77,18 @@ def running_at(conn: Connection, key: RunKey, at: datetime) -> list[Blocker]:
         runs.c.finished_at.is_(None) | (runs.c.finished_at >= at),
     )
     return _blockers(
-        conn, _of_job(key).where(begun).order_by(runs.c.scheduled_at.desc()).limit(MAX_BLOCKING_RUNS)
+        conn, _of_job(runs, key).where(begun).order_by(runs.c.scheduled_at.desc()).limit(MAX_BLOCKING_RUNS)
     )
 
 
-def _of_job(key: RunKey) -> Any:
-    same_job = and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
+def _of_job(table: Any, key: RunKey) -> Any:
+    same_job = and_(jobs.c.partition_id == table.c.partition_id, jobs.c.job_id == table.c.job_id)
     other_runs = and_(
-        runs.c.partition_id == key.partition,
-        runs.c.job_id == key.job_id,
-        runs.c.scheduled_at != key.scheduled_at,
+        table.c.partition_id == key.partition,
+        table.c.job_id == key.job_id,
+        table.c.scheduled_at != key.scheduled_at,
     )
-    columns = (runs.c.job_id, runs.c.scheduled_at, runs.c.status, runs.c.started_at, runs.c.finished_at)
+    columns = (table.c.job_id, table.c.scheduled_at, table.c.status, table.c.started_at, table.c.finished_at)
     return select(*columns, jobs.c.name).join(jobs, same_job).where(other_runs)
 
 

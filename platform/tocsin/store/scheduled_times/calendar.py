@@ -22,8 +22,10 @@ from tocsin.model.status import PLANNED_GAPS, RunOrigin, RunStatus
 from tocsin.schedules.budget import StepLimitError, spend
 from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.runs.recent import FEW_JOBS, few_jobs
-from tocsin.store.schema.tables import gaps, jobs, runs, specs
+from tocsin.store.schema.day_ranges import scan
+from tocsin.store.schema.tables import gaps, jobs, specs
 from tocsin.store.shards import ShardMap
+from tocsin.store.shards.arrays import array
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import driver
 from tocsin.store.triggers.plans import parse_spec
@@ -226,34 +228,56 @@ def _upcoming_times(conn: Connection, statement: Any, arguments: dict[str, Any])
     return [UpcomingTime(job_id=row.job_id, job_name=row.name, at=row.scheduled_at) for row in rows]
 
 
-# Index: gaps_last, and runs_pkey for the times of each gap that were run later.
+# Index: gaps_last.
 def _missed(conn: Connection, job_criteria: list[Any], start: datetime, end: datetime) -> list[MissedTimes]:
     same_job = and_(jobs.c.partition_id == gaps.c.partition_id, jobs.c.job_id == gaps.c.job_id)
-    recovered = select(func.count()).where(
-        runs.c.partition_id == gaps.c.partition_id,
-        runs.c.job_id == gaps.c.job_id,
-        runs.c.scheduled_at.between(gaps.c.first_at, gaps.c.last_at),
-        runs.c.created_at > gaps.c.last_at,
-        runs.c.origin != RunOrigin.SCHEDULE,
-        runs.c.status == RunStatus.SUCCEEDED,
-    )
     statement = (
-        select(gaps, jobs.c.name, (gaps.c["count"] - recovered.scalar_subquery()).label("remaining"))
+        select(gaps, jobs.c.name, gaps.c["count"].label("times"))
         .join(jobs, same_job)
         .where(*job_criteria, gaps.c.last_at >= start, gaps.c.last_at < end)
         .where(func.coalesce(gaps.c.reason, "").not_in(PLANNED_GAPS))
         .order_by(gaps.c.last_at.desc())
         .limit(MAX_GAPS)
     )
+    rows = conn.execute(statement).all()
     return [
         MissedTimes(
             job_id=row.job_id,
             job_name=row.name,
             first=row.first_at,
             last=row.last_at,
-            count=max(row.remaining, 0),
+            count=max(row.times - recovered, 0),
             at_least=row.at_least,
         )
-        for row in conn.execute(statement)
-        if row.remaining > 0 or row.at_least
+        for row, recovered in zip(rows, _recovered(conn, rows), strict=True)
+        if row.times > recovered or row.at_least
     ]
+
+
+# Index: runs_pkey. Cost: a probe for each gap and each of its days, and the runs in it.
+_RECOVERED = f"""
+SELECT g.n, (
+    SELECT count(*) FROM runs r
+    WHERE r.partition_id = g.partition_id AND r.job_id = g.job_id AND ON_DAYS(r.scheduled_at)
+      AND r.scheduled_at BETWEEN g.first_at AND g.last_at AND r.created_at > g.last_at
+      AND r.origin <> '{RunOrigin.SCHEDULE}' AND r.status = '{RunStatus.SUCCEEDED}')
+FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::timestamptz[])
+     WITH ORDINALITY AS g (partition_id, job_id, first_at, last_at, n)
+"""
+
+
+def _recovered(conn: Connection, rows: Sequence[Any]) -> list[int]:
+    """Return for each of these gaps how many of its times were run later."""
+    if not rows:
+        return []
+    names = ("partition_id", "job_id", "first_at", "last_at")
+    arguments = [array([getattr(row, name) for row in rows]) for name in names]
+    counts = [0] * len(rows)
+    for number, count in scan(
+        driver(conn),
+        lambda days: driver(conn).execute(days.bind(_RECOVERED), arguments),
+        low=min(row.first_at for row in rows),
+        high=max(row.last_at for row in rows),
+    ):
+        counts[number - 1] += count
+    return counts

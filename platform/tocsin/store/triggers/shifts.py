@@ -16,19 +16,21 @@ from tocsin.schedules.exclusions import end_of, local_day
 from tocsin.schedules.local import first_moment
 from tocsin.schedules.model import Shift
 from tocsin.store.run_sql.accounts import IS_FIRED
+from tocsin.store.schema.day_ranges import Days
 
 _MICROSECOND = timedelta(microseconds=1)
 _MAX_SHIFT = timedelta(days=32)
 # Index: runs_pkey of the day, gaps_pkey.
 _HAS_RECORD = """
-SELECT EXISTS (SELECT FROM runs WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s)
+SELECT EXISTS (SELECT FROM runs WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s
+               AND ON_DAYS(scheduled_at))
     OR %(gaps)s AND EXISTS (SELECT FROM gaps WHERE partition_id = %(partition)s AND job_id = %(job)s
                             AND first_at <= %(at)s AND last_at >= %(at)s)
 """
 # Index: runs_pkey of the days. A schedule with `shift` has at most 50 times a day.
 _FIRED_TIMES = f"""
 SELECT scheduled_at FROM runs r WHERE partition_id = %s AND job_id = %s AND scheduled_at >= %s AND scheduled_at < %s
-  AND {IS_FIRED} LIMIT 100
+  AND ON_DAYS(scheduled_at) AND {IS_FIRED} LIMIT 100
 """
 
 
@@ -63,15 +65,20 @@ def lost_time(
         return None
     if _names(unshifted, moved_to):
         return None
-    arguments = {"partition": partition_of(job_id), "job": job_id, "at": moved_to, "gaps": gaps_count}
-    if conn.execute(_HAS_RECORD, arguments).fetchall()[0][0]:
+    if _has_record(conn, job_id, moved_to, gaps_count=gaps_count):
         return None
     zone = schedule.time_zone
     day = local_day(zone, moved_to)
+    start, end = first_moment(zone, day), end_of(zone, day)
     fired = conn.execute(
-        _FIRED_TIMES, (partition_of(job_id), job_id, first_moment(zone, day), end_of(zone, day))
+        Days.between(start, end).bind(_FIRED_TIMES), (partition_of(job_id), job_id, start, end)
     )
     return moved_to if all(_names(schedule, time) for (time,) in fired) else None
+
+
+def _has_record(conn: psycopg.Connection[Any], job_id: UUID, at: datetime, *, gaps_count: bool) -> bool:
+    arguments = {"partition": partition_of(job_id), "job": job_id, "at": at, "gaps": gaps_count}
+    return bool(conn.execute(Days.of([at]).bind(_HAS_RECORD), arguments).fetchall()[0][0])
 
 
 def changed_days(
@@ -89,8 +96,7 @@ def changed_days(
         if before is None:
             continue
         if before <= now and after is not None and after > now:
-            arguments = {"partition": partition_of(job_id), "job": job_id, "at": before, "gaps": False}
-            if conn.execute(_HAS_RECORD, arguments).fetchall()[0][0]:
+            if _has_record(conn, job_id, before, gaps_count=False):
                 yield ChangedDay(day, before, after, is_doubled=True)
         elif day in old_moves and day <= today and (new_moves.get(day) or after or now) <= now < before:
             yield ChangedDay(day, before, after, is_doubled=False)
