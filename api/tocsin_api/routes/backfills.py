@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta
+from functools import partial
 from itertools import pairwise
 from math import ceil
 from typing import Any
@@ -201,12 +202,12 @@ def _statuses(
     conn: Connection, call: Call, job: Job, times: list[datetime], oldest: datetime
 ) -> dict[datetime, str]:
     """Return the statuses of the times that have a run, are excluded, or may have run."""
-    runs = runs_of(driver(conn), job.partition, job.job_id, times)
+    runs = runs_of(driver(conn), job.job_id, times)
     excluded = records.excluded(conn, job, times[0], times[-1])
     statuses = model.without({at: run.status for at, run in runs.items()}, times, excluded)
     before = [at for at in times if at < job.created_at]
     earlier = deleted_namesake(conn, replace(call.job, name=job.name)) if before else None
-    of_earlier = runs_of(driver(conn), job.partition, earlier.job_id, before) if earlier else {}
+    of_earlier = runs_of(driver(conn), earlier.job_id, before) if earlier else {}
     return {at: "unknown" for at in times if at < oldest or at in of_earlier} | statuses
 
 
@@ -311,7 +312,13 @@ def resume(call: Call) -> ApiResponse:
 
 def cancel(call: Call) -> ApiResponse:
     """POST /backfills/{backfillId}/cancel"""
-    return _set_state(call, BackfillState.CANCELLED)
+    response, backfill_id = _set_state(call, BackfillState.CANCELLED), _id(call)
+    partition = partition_of(backfill_id)
+    row = call.transaction(partition, lambda conn: records.get(conn, backfill_id, call.namespace))
+    # All groups: a node may have regrouped the runs meanwhile, and a repeated request completes an interrupted one.
+    for keys in records.live_groups(row):
+        call.transaction(partition, partial(records.cancel_runs, keys=keys, reason=row.reason))
+    return response
 
 
 def _set_state(call: Call, state: BackfillState) -> ApiResponse:

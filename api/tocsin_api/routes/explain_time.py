@@ -75,7 +75,7 @@ def explain(call: Call) -> ApiResponse:
         job = _job(conn, ref)
         at, skipped_wall, empty_day = requested_time(conn, job, query.at, "?at")
         # A name also means the deleted job that had it at that time, unless the present one has run the time.
-        if ref.name and at < job.created_at and not runs_of(driver(conn), job.partition, job.job_id, [at]):
+        if ref.name and at < job.created_at and not runs_of(driver(conn), job.job_id, [at]):
             earlier = records.deleted_namesake(conn, ref, at)
             job = earlier if earlier and earlier.deleted_at and at < earlier.deleted_at else job
         facts = occurrences.facts(

@@ -23,7 +23,7 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
 from tocsin.store.concurrency.permits import home_of
-from tocsin.store.notifications import channels, events, records
+from tocsin.store.notifications import channels, events, records, recoveries
 from tocsin.store.notifications.channels import Channel, Delivery
 from tocsin.store.notifications.events import AffectedJob
 from tocsin.store.notifications.records import FIRST, UPDATES, Due
@@ -105,7 +105,7 @@ class Notifier(PeriodicService):
         """Store which jobs are no longer affected, and when to look at the others again."""
         reasons: dict[AffectedJob, str] = {}
         try:
-            reasons = events.close_reasons(self._connection(shard), jobs)
+            reasons = recoveries.close_reasons(self._connection(shard), jobs)
         finally:  # also after a failure, or these jobs would stay ahead of all others
             with self._home(home_of(team)) as place:
                 if place:

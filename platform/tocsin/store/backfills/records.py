@@ -22,6 +22,7 @@ from tocsin.model.status import GapReason
 from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import key_of, run_condition
+from tocsin.store.schema.day_ranges import groups
 from tocsin.store.schema.tables import backfills, gaps, jobs, runs
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import messages
@@ -118,7 +119,7 @@ def page(
 def set_state(
     conn: Connection, backfill_id: UUID, namespace: str, state: BackfillState, reason: str | None
 ) -> Any:
-    """Pause, resume or cancel a backfill; a cancellation also ends its live runs.
+    """Pause, resume or cancel a backfill; a cancellation also ends the first of its `live_groups`.
 
     Raises NotFoundError, ConflictError `backfill_final`.
     """
@@ -137,17 +138,23 @@ def set_state(
     if state == BackfillState.RUNNING:
         values["failures_in_row"] = 0
     conn.execute(update(backfills).where(_condition(backfill_id)).values(**values))
-    if state == BackfillState.CANCELLED:
-        for at in row.live:
-            _cancel(conn, key_of(row.job_id, at), reason)
+    if state == BackfillState.CANCELLED and row.live:
+        cancel_runs(conn, live_groups(row)[0], reason)
     return get(conn, backfill_id, namespace)
 
 
-def _cancel(conn: Connection, key: RunKey, reason: str | None) -> None:
+def live_groups(row: Any) -> list[Sequence[RunKey]]:
+    """Return the live runs of a backfill, in groups that one transaction can cancel."""
+    return groups([key_of(row.job_id, at) for at in row.live], lambda key: key)
+
+
+def cancel_runs(conn: Connection, keys: Sequence[RunKey], reason: str | None) -> None:
+    """Cancel runs of a cancelled backfill."""
     reason = reason or "its backfill was cancelled"
-    is_workflow = conn.execute(select(runs.c.task_kind).where(run_condition(key))).scalar() == "workflow"
-    with suppress(ConflictError, NotFoundError):  # it has ended meanwhile
-        (messages if is_workflow else cancellation).cancel(conn, key, reason)
+    for key in keys:
+        is_workflow = conn.execute(select(runs.c.task_kind).where(run_condition(key))).scalar() == "workflow"
+        with suppress(ConflictError, NotFoundError):  # it has ended meanwhile
+            (messages if is_workflow else cancellation).cancel(conn, key, reason)
 
 
 def _condition(backfill_id: UUID) -> Any:

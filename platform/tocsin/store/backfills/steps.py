@@ -11,8 +11,9 @@ has the time. A time whose workflow was repaired counts by the newest repair.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -26,12 +27,12 @@ from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
 from tocsin.store.dependencies.sql import PUT_UPSTREAMS
-from tocsin.store.run_sql.accounts import STAND_INS, with_newest_repairs
+from tocsin.store.run_sql.related_runs import key_at, stand_ins, states_of, with_newest_repairs
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
+from tocsin.store.schema.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
-from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.triggers.partitions import Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
@@ -69,16 +70,6 @@ SELECT version, task_kind, overlap, pool, namespace || '/' || gate AS limit_key,
 WHERE partition_id = %s AND job_id = %s FOR SHARE
 """
 
-# Index: runs_pkey of the days.
-STATUSES = """
-SELECT scheduled_at, status, finished_at, task_kind, created_at FROM runs
-WHERE partition_id = %s AND job_id = %s AND scheduled_at = ANY(%s) AND scheduled_at BETWEEN %s AND %s
-"""
-
-OLD_TIMES = f"""
-SELECT r.scheduled_at, r.status, r.stands_for, r.task_kind, r.created_at {STAND_INS} ORDER BY r.scheduled_at
-"""
-
 # Index: gaps_pkey.
 EXCLUDED = """
 SELECT first_at, last_at FROM gaps
@@ -93,7 +84,8 @@ SELECT EXISTS (
     CROSS JOIN LATERAL (
         SELECT FROM runs r
         WHERE r.partition_id = o.partition_id AND r.status = 'queued' AND r.fired_at < %(now)s - interval '1 second'
-          AND r.scheduled_at BETWEEN %(now)s - interval '1 hour' AND %(now)s AND r.origin <> 'backfill'
+          AND r.scheduled_at BETWEEN %(now)s - interval '1 hour' AND %(now)s AND ON_DAYS(r.scheduled_at)
+          AND r.origin <> 'backfill'
           -- No join: the planner could begin with the jobs, and read all of them.
           AND coalesce(r.own ->> 'pool', (SELECT j.pool FROM jobs j
                                           WHERE j.partition_id = r.partition_id AND j.job_id = r.job_id)) = %(pool)s
@@ -101,7 +93,7 @@ SELECT EXISTS (
     ) waiting
 ) OR EXISTS (
     SELECT FROM gate_queue q
-    JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
+    JOIN live_runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
     WHERE q.gate = %(limit_key)s AND r.origin <> 'backfill'
 )
 """
@@ -194,7 +186,7 @@ def step(
             return progress
         now = args["now"]
         (job,) = conn.cursor(row_factory=class_row(_Job)).execute(SHARE_JOB, (partition, backfill.job_id))
-        _count_ended(conn, partition, backfill)
+        _count_ended(conn, backfill)
         if job.deleted and backfill.state != BackfillState.CANCELLED:
             backfill.state, backfill.reason = BackfillState.CANCELLED, "the job was deleted"
         elif backfill.state == BackfillState.RUNNING and backfill.failures < FAILURES:
@@ -227,39 +219,35 @@ def _is_complete(backfill: _Backfill) -> bool:
 
 def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> bool:
     arguments = {"partitions": list(owned), "now": now, "pool": job.pool, "limit_key": job.limit_key}
-    ((contended,),) = conn.execute(CONTENDED, arguments).fetchall()
+    statement = Days.between(now - timedelta(hours=1), now).bind(CONTENDED)
+    ((contended,),) = conn.execute(statement, arguments).fetchall()
     return bool(contended)
 
 
-def _statuses(conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]) -> list[Any]:
+def _statuses(conn: Connection, job_id: UUID, times: Sequence[datetime]) -> list[Any]:
     """Return time, status and end of the runs that exist at these times."""
-    if not times:
-        return []
-    return named_rows(conn, STATUSES, (partition, job_id, list(times), min(times), max(times)))
+    return list(states_of(conn, [key_at(job_id, at) for at in times]).values())
 
 
-def runs_of(conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
+def runs_of(conn: Connection, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
     """Return the runs that have the newest outcomes of these ascending scheduled times."""
-    runs = first_runs_of(conn, partition, job_id, times)
+    runs = first_runs_of(conn, job_id, times)
     return dict(zip(runs, with_newest_repairs(conn, job_id, list(runs.values())), strict=True))
 
 
-def first_runs_of(
-    conn: Connection, partition: int, job_id: UUID, times: Sequence[datetime]
-) -> dict[datetime, Any]:
+def first_runs_of(conn: Connection, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
     """Return the runs of these ascending scheduled times, with those that stand for a time older than the history."""
     if not times:
         return {}
-    arguments = {"partition": partition, "job": job_id, "low": times[0], "high": times[-1]}
-    stand_ins = {row.stands_for: row for row in named_rows(conn, OLD_TIMES, arguments)}
-    return stand_ins | {row.scheduled_at: row for row in _statuses(conn, partition, job_id, times)}
+    old = {row.stands_for: row for row in stand_ins(conn, job_id, times[0], times[-1])}
+    return old | {row.scheduled_at: row for row in _statuses(conn, job_id, times)}
 
 
-def _count_ended(conn: Connection, partition: int, backfill: _Backfill) -> None:
+def _count_ended(conn: Connection, backfill: _Backfill) -> None:
     """Count the live runs that have ended, in the order in which they ended."""
-    rows = with_newest_repairs(
-        conn, backfill.job_id, _statuses(conn, partition, backfill.job_id, backfill.live)
-    )
+    runs = _statuses(conn, backfill.job_id, backfill.live)
+    rows = [run for run in runs if run.status not in FINAL]
+    rows += with_newest_repairs(conn, backfill.job_id, [run for run in runs if run.status in FINAL])
     ended = sorted(
         (row for row in rows if row.status in FINAL), key=lambda row: row.finished_at or row.scheduled_at
     )
@@ -283,30 +271,39 @@ def _start(
     retention: timedelta,
     progress: BackfillProgress,
 ) -> list[tuple[datetime, datetime]]:
-    """Start up to `free` runs, and move the cursor behind the last time that was examined.
+    """Start up to `free` runs on at most MAX_DAYS days, and move the cursor behind the last time that was examined.
 
     Returns for each run the time in its key, and the time that it stands for.
     """
     schedule = _schedule(conn, backfill)
     create: list[datetime] = []
     repeat: dict[datetime, datetime] = {}  # scheduled times by the time in the key of their run
-    while len(create) + len(repeat) < free and progress.examined < LOOK and backfill.cursor < backfill.to_at:
+    written_days: set[date] = set()
+
+    def has_room() -> bool:
+        return len(create) + len(repeat) < free and len(written_days) < MAX_DAYS
+
+    while has_room() and progress.examined < LOOK and backfill.cursor < backfill.to_at:
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
         size = max(free - len(create) - len(repeat), min(4 * progress.examined, LOOK))
         times = times_in(schedule, backfill.cursor, backfill.to_at, size)
-        runs = runs_of(conn, partition, backfill.job_id, times)
+        # The rollback releases the days of further looks, which would add up.
+        with conn.transaction(force_rollback=True) if progress.examined else nullcontext():
+            runs = runs_of(conn, backfill.job_id, times)
         statuses = {at: run.status for at, run in runs.items()}
         statuses = without(statuses, times, _excluded(conn, partition, backfill.job_id, times))
         for at in times:
-            if len(create) + len(repeat) >= free:
+            if not has_room():
                 break
             progress.examined += 1
             backfill.cursor = at
             action = action_for(statuses.get(at), Again(backfill.again))
             if action is Action.CREATE:
                 create.append(at)
+                written_days.add(days.day_of(now if at < now - retention else at))
             elif action is Action.REPEAT:
                 repeat[runs[at].scheduled_at] = at
+                written_days.add(days.day_of(runs[at].scheduled_at))
         else:
             if len(times) < size:
                 backfill.cursor = backfill.to_at
@@ -318,7 +315,7 @@ def _start(
             "scheduled_times": list(repeat),
         }
         conn.execute(run_sql.FORGET_DEAD, keys)
-        conn.execute(run_sql.REPEAT, keys)
+        conn.execute(Days.of(repeat).bind(run_sql.REPEAT), keys)
     backfill.live += started
     progress.started = len(started)
     return list(zip(started, [*create, *repeat.values()], strict=True))
@@ -345,7 +342,9 @@ def _put_upstreams(
     periods = [Period(previous_time(schedule, at), at) for _, at in started]
     documents = states.documents(shards, job.namespace, After.model_validate(job.after), periods)
     for (key_time, _), of_run in zip(started, documents, strict=True):
-        conn.execute(PUT_UPSTREAMS, (Jsonb(of_run), partition, backfill.job_id, key_time))
+        conn.execute(
+            Days.of([key_time]).bind(PUT_UPSTREAMS), (Jsonb(of_run), partition, backfill.job_id, key_time)
+        )
 
 
 def _excluded(

@@ -18,12 +18,13 @@ from psycopg import Connection
 from psycopg.types.json import Jsonb
 
 from tocsin import schedules
-from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey, partition_of_name, run_id
 from tocsin.model.job import After
-from tocsin.model.upstream import Absence, Obstacle, Period, UpstreamState, last_time
-from tocsin.store.dependencies import sql
+from tocsin.model.upstream import Absence, Period, UpstreamState
+from tocsin.store.dependencies import records, sql
+from tocsin.store.run_sql.related_runs import read_runs
+from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.triggers.plans import SpecReader
@@ -55,12 +56,7 @@ def documents(
 
 def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
     """Read again the upstream jobs whose outputs these runs lacked, before the runs are repeated."""
-    arguments = (
-        [key.partition for key in keys],
-        [key.job_id for key in keys],
-        [key.scheduled_at for key in keys],
-    )
-    rows = named_rows(conn, sql.WITHOUT_OUTPUT, arguments)
+    rows = read_runs(conn, sql.WITHOUT_OUTPUT, keys)
     lacking: dict[tuple[str, str], list[dict[str, Any]]] = defaultdict(list)
     for row in rows:
         for document in row.upstreams:
@@ -74,32 +70,33 @@ def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
             document.clear()
             document.update(present)
     for row in rows:
-        conn.execute(
-            sql.PUT_UPSTREAMS, (Jsonb(row.upstreams), row.partition_id, row.job_id, row.scheduled_at)
-        )
+        statement = Days.of([row.scheduled_at]).bind(sql.PUT_UPSTREAMS)
+        conn.execute(statement, (Jsonb(row.upstreams), row.partition_id, row.job_id, row.scheduled_at))
 
 
 def keep_outcome(conn: Connection, namespace: str, name: str, before: datetime) -> None:
     """Copy the job's last run and its failures before this time, so that they outlive the history."""
     for job in _jobs(conn, namespace, name, before)[:1]:
-        ((row, _),) = _records(conn, SpecReader(conn), job, [Period(before, before)])
+        schedule = SpecReader(conn).schedule(job.spec_id)
+        (row,) = records.read(conn, job, schedule, [Period(before, before)])
         if row.status is not None and not row.has_live:
             origin = "schedule" if row.is_fired else "backfill"
             status = "skipped" if row.skipped_at == row.last_at else row.status
             copy = (row.last_at, row.run_at, status, origin, row.output, row.output_size)
             conn.execute(sql.KEEP, (job.partition_id, job.job_id, *copy))
-        _keep_failures(conn, job, before)
+        _keep_failures(conn, job, schedule, before)
 
 
-def _keep_failures(conn: Connection, job: Any, before: datetime) -> None:
+def _keep_failures(conn: Connection, job: Any, schedule: schedules.Schedule | None, before: datetime) -> None:
     """Copy the times whose outcome is a failure, and delete the copies of repaired ones."""
     arguments = {"partition": job.partition_id, "job": job.job_id, "before": before}
-    periods = [Period(at, at) for (at,) in conn.execute(sql.CHANGED_FAILURES, arguments)]
+    changed = scan(conn, lambda days: conn.execute(days.bind(sql.CHANGED_FAILURES), arguments), high=before)
+    periods = [Period(at, at) for (at,) in sorted(set(changed))]
     for first in range(0, len(periods), _COPIED_TOGETHER):
-        for row, _ in _records(conn, SpecReader(conn), job, periods[first : first + _COPIED_TOGETHER]):
+        for row in records.read(conn, job, schedule, periods[first : first + _COPIED_TOGETHER]):
             key = job.partition_id, job.job_id, row.last_at
-            if row.last_at is not None and row.failed_at == row.last_at:
-                conn.execute(sql.KEEP_FAILURE, (*key, row.run_at, row.obstacle_status))
+            if row.obstacle and row.failed_at == row.last_at:
+                conn.execute(sql.KEEP_FAILURE, (*key, row.run_at, row.obstacle.status))
             elif row.status == "succeeded":
                 conn.execute(sql.FORGET_FAILURE, key)
 
@@ -124,64 +121,45 @@ def _states(
         if not unanswered:
             break
         answered = set()
-        for period, (row, needed) in zip(unanswered, _records(conn, specs, job, unanswered), strict=True):
+        rows = records.read(conn, job, specs.schedule(job.spec_id), unanswered)
+        for period, row in zip(unanswered, rows, strict=True):
             has_run = row.last_at is not None and (row.last_at > period.since or period.since == period.until)
             if job.deleted_at is None:
-                states[period] = _state(specs, job, period, row, needed)
+                states[period] = _state(specs, job, period, row)
             elif has_run:
                 absence = Absence.DELETED if len(jobs) == 1 else states[period].absence
-                states[period] = replace(_state(specs, job, period, row, needed), absence=absence)
+                states[period] = replace(_state(specs, job, period, row), absence=absence)
             # Only a job that has had no time in the period leaves the answer to the one that it replaced.
-            if has_run or states[period].in_progress or (needed is not None and needed > job.created_at):
+            if (
+                has_run
+                or states[period].in_progress
+                or (row.needed is not None and row.needed > job.created_at)
+            ):
                 answered.add(period)
         unanswered = [period for period in unanswered if period not in answered]
     return states
 
 
-def _records(
-    conn: Connection, specs: SpecReader, job: Any, periods: Sequence[Period]
-) -> list[tuple[Any, datetime | None]]:
-    """Return the records of each period, and the last time that the job's schedule names for it."""
-    schedule = specs.schedule(job.spec_id)
-    needed = [last_time(schedule, period) if schedule else None for period in periods]
-    since = [period.since for period in periods]
-    until = [max(period.until, at or period.until) for period, at in zip(periods, needed, strict=True)]
-    low = min(*since, *filter(None, needed), until[0])
-    arguments = {"partition": job.partition_id, "job": job.job_id, "low": low, "high": max(until)}
-    manual = [
-        at for (at,) in conn.execute(sql.MANUAL_TIMES, arguments)
-        if schedule and schedules.next_after(schedule, at - _MICROSECOND) == at
-    ]  # fmt: skip
-    arguments |= {"since": since, "until": until, "needed": needed, "manual": manual, "kind": job.task_kind}
-    rows = named_rows(conn, sql.RECORDS, arguments)
-    if created := [row.first_workflow_at for row in rows if row.first_workflow_at]:
-        rows = named_rows(conn, sql.REPAIRED_RECORDS, arguments | {"first_workflow_at": min(created)})
-    return list(zip(rows, needed, strict=True))
-
-
-def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: datetime | None) -> UpstreamState:
+def _state(specs: SpecReader, job: Any, period: Period, row: records.Record) -> UpstreamState:
+    needed, gaps = row.needed, row.gaps
     until = max(period.until, needed or period.until)
     first = min(period.since + _MICROSECOND, needed or period.until)
-    missed_at = row.gap_last
+    missed_at = gaps.last_at
     if missed_at is not None and missed_at > until:
-        schedule = specs.schedule(row.gap_spec_id) or specs.schedule(job.spec_id)
+        schedule = specs.schedule(gaps.spec_id) or specs.schedule(job.spec_id)
         missed_at = (
-            schedule and schedules.latest_at_or_before(schedule, until, row.gap_first)
-        ) or row.gap_first
-    obstacle = None
-    if row.obstacle_status:
-        ((at, run_at),) = row.obstacle_times
-        obstacle = Obstacle(RunKey(job.job_id, to_micros(run_at)), at, row.obstacle_status)
+            schedule and schedules.latest_at_or_before(schedule, until, gaps.first_at)
+        ) or gaps.first_at
     state = UpstreamState(
         name=job.name,
         is_workflow=job.task_kind == WORKFLOW,
-        obstacle=obstacle,
+        obstacle=row.obstacle,
         absence=Absence.PAUSED if job.paused else None,
-        in_progress=bool(row.has_live)
+        in_progress=row.has_live
         or (job.pending is not None and job.pending <= until)
         or any(cursor < min(end, needed or until) and end >= first for cursor, end in job.backfilling),
         ended_at=row.ended_at,
-        failed=row.failed_at and (row.first_failed_at, row.failed_at),
+        failed=(row.first_failed_at, row.failed_at) if row.first_failed_at and row.failed_at else None,
         succeeded_at=row.succeeded_at,
         missed_at=max(filter(None, (row.skipped_at, missed_at)), default=None),
         run_id=run_id(job.job_id, row.run_at) if row.run_at else None,
@@ -189,7 +167,7 @@ def _state(specs: SpecReader, job: Any, period: Period, row: Any, needed: dateti
         output=None if row.output is None else row.output.decode(errors="replace").replace("\x00", ""),
         is_output_too_long=row.output is None and row.output_size is not None,
     )
-    if needed is None or row.has_gap or (row.last_at is not None and row.last_at >= needed):
+    if needed is None or gaps.has_needed or (row.last_at is not None and row.last_at >= needed):
         return state
     # The times before an edit were those of the former schedule, whose runs count.
     if needed <= job.updated_at and row.fired_at and (row.fired_at > period.since or needed <= period.since):

@@ -22,6 +22,7 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import After
 from tocsin.model.upstream import Period, UpstreamState
 from tocsin.store.dependencies import sql
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.triggers.overlap_firing import pending_upstreams
@@ -81,7 +82,8 @@ def settle(
 ) -> SettleResult:
     """End these waits of one job: start the runs for which nothing is missing, and skip the others.
 
-    One transaction, so that the job's overlap policy sees all of the runs together.
+    One transaction, so that the job's overlap policy sees all of the runs together. Weakness: it locks each day
+    on which one of them is scheduled; a run waits for 30 days at most.
     """
     result = SettleResult()
     with fenced(conn, {ended[0][0].partition: epoch}, result) as args:
@@ -92,7 +94,8 @@ def settle(
             missing = wait.missing(states).values()
             row = _ending(wait, states, args["now"])
             row |= {"is_paused": is_paused, "error": f"waited too long: {'; '.join(missing)}"}
-            result.changed += conn.execute(sql.GIVE_UP if missing else sql.RELEASE, row).rowcount
+            statement = Days.of([wait.scheduled_at]).bind(sql.GIVE_UP if missing else sql.RELEASE)
+            result.changed += conn.execute(statement, row).rowcount
         if result.changed:
             conn.execute(NOTIFY)
     return result
@@ -106,7 +109,7 @@ def lock_job(conn: Connection, wait: Wait) -> bool:
 def cut_short(conn: Connection, wait: Wait, states: Sequence[UpstreamState], now: datetime) -> bool:
     """Start a run with what its upstream jobs have so far; return False if the wait has changed or ended."""
     row = _ending(wait, states, now) | {"is_paused": False, "ended_at": now}
-    return conn.execute(sql.RELEASE, row).rowcount == 1
+    return conn.execute(Days.of([wait.scheduled_at]).bind(sql.RELEASE), row).rowcount == 1
 
 
 def _ending(wait: Wait, states: Sequence[UpstreamState], now: datetime) -> dict[str, Any]:
@@ -136,4 +139,5 @@ def change(conn: Connection, job_id: UUID, after: After | None) -> None:
         "any_outcome": after is not None and after.when == "ended",
         "wait": timedelta(seconds=after.wait_sec if after else 0),
     }  # fmt: skip
-    conn.execute(sql.CHANGE, row)
+    if times := [at for (at,) in conn.execute(sql.WAITING_TIMES, row)]:
+        conn.execute(Days.of(times).bind(sql.CHANGE), row)

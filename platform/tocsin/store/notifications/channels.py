@@ -11,6 +11,7 @@ from psycopg import Connection
 
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice import Quiet
+from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.shards.connections import named_rows
 
 # Index: jobs_name.
@@ -34,14 +35,13 @@ WITH job AS (
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
 SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, 1, limited FROM run
 """
-_OF_RUN = "partition_id = %s AND job_id = %s AND scheduled_at = %s"
+_OF_RUN = "partition_id = %s AND job_id = %s AND scheduled_at = %s AND ON_DAYS(scheduled_at)"
 # Index: runs_pkey.
-_DELIVERY = f"""
-SELECT status, finished_at, status <> 'succeeded' AND EXISTS (
-    SELECT FROM runs later WHERE later.partition_id = r.partition_id AND later.job_id = r.job_id
-      AND later.scheduled_at > r.finished_at AND later.status = 'succeeded' AND later.is_notification IS NULL
-) AS is_channel_fixed
-FROM runs r WHERE {_OF_RUN}
+_DELIVERY = f"SELECT status, finished_at FROM runs WHERE {_OF_RUN}"
+# Index: runs_pkey.
+_LATER_TEST = """
+SELECT scheduled_at FROM runs WHERE partition_id = %s AND job_id = %s AND scheduled_at > %s AND ON_DAYS(scheduled_at)
+  AND status = 'succeeded' AND is_notification IS NULL LIMIT 1
 """
 
 
@@ -84,11 +84,17 @@ def start_run(conn: Connection, channel: Channel, at: datetime) -> None:
 
 def delivery(conn: Connection, channel: Channel, at: datetime) -> Delivery | None:
     """Return the state of a channel's run; None if there is no such run."""
-    rows = named_rows(conn, _DELIVERY, (channel.partition, channel.job_id, at))
-    return Delivery(**rows[0]._asdict()) if rows else None
+    row = conn.execute(Days.of([at]).bind(_DELIVERY), (channel.partition, channel.job_id, at)).fetchone()
+    if row is None:
+        return None
+    status, finished_at = row
+    arguments = channel.partition, channel.job_id, finished_at
+    tests = scan(conn, lambda days: conn.execute(days.bind(_LATER_TEST), arguments), low=finished_at)
+    is_fixed = finished_at is not None and status != "succeeded" and any(tests)
+    return Delivery(status=status, finished_at=finished_at, is_channel_fixed=is_fixed)
 
 
 def is_notification(conn: Connection, key: RunKey) -> bool:
     """Return whether a node has started this run for a notice."""
-    statement = f"SELECT is_notification FROM runs WHERE {_OF_RUN}"
+    statement = Days.of_keys([key]).bind(f"SELECT is_notification FROM runs WHERE {_OF_RUN}")
     return conn.execute(statement, (key.partition, key.job_id, key.scheduled_at)).fetchone() == (True,)

@@ -1,20 +1,22 @@
-"""Events of jobs and their ends, read in the shards of the jobs. The notices themselves are in `records`.
+"""Events of jobs, read in the shards of the jobs. Their ends are in `recoveries`, and the notices in `records`.
 
 Events are read from the records that other parts write anyway, after a cursor. Thousands of failures become one row
-for each job, cause and channel. Nothing is written when a run ends, and no message is sent from its transaction.
+for each job, cause and channel. No message is sent from the transaction that ends a run. Failed and skipped runs are
+found by their keys in `dead_runs` and `skipped_runs`, so only the days on which something has happened are read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Any
 from uuid import UUID
 
 from psycopg import Connection
 
-from tocsin.store.run_sql.accounts import IS_REPAIR, newest_repairs_sql
+from tocsin.store.run_sql.related_runs import key_at, of_backfills
 from tocsin.store.run_sql.targets import TARGET_SQL
+from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards.connections import named_rows
 
 # An event is read after this time, when transactions with earlier events have committed.
@@ -40,36 +42,19 @@ CASE WHEN e.reason IN ('missed', 'paused', 'late_node', 'late_worker', 'lease_ex
      WHEN e.reason = 'limit' THEN j.definition #>> '{{concurrency,key}}'
      ELSE {TARGET_SQL} END
 """
-# Whether the run `r` belongs to a backfill, or repairs a workflow that does. Index: runs_pkey.
-_OF_BACKFILL = f"""(r.origin = 'backfill' OR {IS_REPAIR} AND EXISTS (
-    WITH RECURSIVE chain AS (
-        SELECT r.origin, r.rerun_of
-        UNION ALL SELECT p.origin, p.rerun_of FROM chain c JOIN runs p
-            ON (p.partition_id, p.job_id, p.scheduled_at) = (r.partition_id, r.job_id, c.rerun_of)
-    ) SELECT FROM chain WHERE origin = 'backfill'))"""
-# A breach says less than the failure that caused it.
-_LATEST = "ORDER BY e.kind = 'breach', coalesce(e.stands_for, e.scheduled_at) DESC"
-# Index: dead_runs_newest, runs_upstream, gaps_created, breaches_newest, jobs_notify; then runs_pkey and jobs_pkey.
-# Cost: the events since the cursor. Channel and cause become part of an index, so their lengths are limited.
-_EVENTS = f"""
-WITH records AS MATERIALIZED (
-    SELECT d.partition_id, d.job_id, d.scheduled_at, r.stands_for, d.failed_at AS since, 'failure' AS topic,
-           CASE WHEN r.is_of_backfill THEN 'backfill' ELSE 'failure' END AS kind,
-           coalesce(r.reason, 'failed') AS reason, r.error, 1::int8 AS count, NULL AS level
-    FROM dead_runs d CROSS JOIN LATERAL (
-        SELECT {_OF_BACKFILL} AS is_of_backfill, reason, error, stands_for FROM runs r
-        WHERE partition_id = d.partition_id AND job_id = d.job_id AND scheduled_at = d.scheduled_at LIMIT 1
-    ) r
-    WHERE d.failed_at > %(start)s AND d.failed_at <= %(end)s
+_KEYS = """
+    SELECT partition_id, job_id, scheduled_at, failed_at AS since, true AS is_failure FROM dead_runs
+    WHERE failed_at > %(start)s AND failed_at <= %(end)s
     UNION ALL
-    SELECT partition_id, job_id, scheduled_at, stands_for, finished_at, 'failure', 'upstream', reason, error, 1, NULL
-    FROM runs WHERE status = 'skipped' AND reason = 'upstream' AND finished_at > %(start)s AND finished_at <= %(end)s
-    UNION ALL
-    SELECT partition_id, job_id, scheduled_at, NULL, finished_at, 'missed', 'missed', 'missed', error, 1, NULL
-    FROM runs WHERE status = 'skipped' AND reason = 'replaced' AND attempt = 1  -- skipped by a worker
-      AND finished_at > %(start)s AND finished_at <= %(end)s
-    UNION ALL
-    SELECT partition_id, job_id, last_at, NULL, last_at, 'missed', 'missed', 'missed',
+    SELECT partition_id, job_id, scheduled_at, skipped_at, false FROM skipped_runs
+    WHERE skipped_at > %(start)s AND skipped_at <= %(end)s"""
+_ENDED_RUNS = f"""FROM ({_KEYS}) k CROSS JOIN LATERAL (
+        SELECT * FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
+          AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at) LIMIT 1
+    ) r WHERE ON_DAYS(k.scheduled_at)"""
+# Index: gaps_created, breaches_newest, jobs_notify.
+_OTHER_RECORDS = """
+    SELECT partition_id, job_id, last_at, NULL::timestamptz, last_at, 'missed', 'missed', 'missed',
            'dropped by the catch-up policy', count, NULL
     FROM gaps WHERE created_at > %(start)s AND created_at <= %(end)s AND reason IS NULL
     UNION ALL
@@ -79,8 +64,32 @@ WITH records AS MATERIALIZED (
     UNION ALL
     SELECT partition_id, job_id, updated_at, NULL, updated_at, 'pause', 'pause', 'paused', pause_reason, 1, NULL
     FROM jobs WHERE namespace = %(team)s AND extras ? 'notify' AND deleted_at IS NULL AND paused
-      AND updated_at > %(start)s AND updated_at <= %(end)s
-)
+      AND updated_at > %(start)s AND updated_at <= %(end)s"""
+# The only statement while nothing happens. One run for each day with events, and a row of NULLs for other events.
+_SOURCES = f"""
+(SELECT DISTINCT ON (date_trunc('day', scheduled_at, 'UTC')) job_id, scheduled_at FROM ({_KEYS}) k)
+UNION ALL SELECT NULL, NULL WHERE EXISTS ({_OTHER_RECORDS})
+"""
+_FAILED_RERUNS = f"SELECT r.job_id, r.scheduled_at {_ENDED_RUNS} AND k.is_failure AND r.rerun_of IS NOT NULL"
+# Index: dead_runs_newest, skipped_runs_newest, runs_pkey. The arrays have the failed repairs of backfilled workflows.
+_RUN_RECORDS = f"""
+    SELECT r.partition_id, r.job_id, r.scheduled_at,
+           CASE WHEN k.is_failure OR r.reason = 'upstream' THEN r.stands_for END,
+           k.since, CASE WHEN k.is_failure OR r.reason = 'upstream' THEN 'failure' ELSE 'missed' END,
+           CASE WHEN NOT k.is_failure THEN replace(r.reason, 'replaced', 'missed')
+                WHEN r.origin = 'backfill' OR (r.job_id, r.scheduled_at) IN (
+                    SELECT * FROM unnest(%(jobs)s::uuid[], %(times)s::timestamptz[])) THEN 'backfill'
+                ELSE 'failure' END,
+           CASE WHEN k.is_failure THEN coalesce(r.reason, 'failed') ELSE replace(r.reason, 'replaced', 'missed') END,
+           r.error, 1::int8, NULL::text
+    {_ENDED_RUNS} AND (k.is_failure OR r.status = 'skipped' AND r.finished_at = k.since)"""
+# A breach says less than the failure that caused it.
+_LATEST = "ORDER BY e.kind = 'breach', coalesce(e.stands_for, e.scheduled_at) DESC"
+# Index: jobs_pkey. Cost: the events since the cursor. Channel and cause become part of an index, so their lengths are
+# limited.
+_EVENTS = f"""
+WITH records (partition_id, job_id, scheduled_at, stands_for, since, topic, kind, reason, error, count, level)
+AS MATERIALIZED (RECORDS)
 SELECT channel, left(concat_ws(' ', CASE WHEN e.kind = 'backfill' THEN e.kind END, e.reason, {_TARGET}),
                      300) AS cause,
        j.job_id, j.name, max(e.since) AS since, (array_agg(e.scheduled_at {_LATEST}))[1] AS scheduled_at,
@@ -98,49 +107,9 @@ WHERE j.namespace = %(team)s AND j.extras ? 'notify' AND j.deleted_at IS NULL
   AND j.extras #> '{{notify,on}}' ? e.topic AND length(channel) <= 128
 GROUP BY 1, 2, j.job_id, j.name
 """
-
-_OF_JOB = "r.partition_id = k.partition_id AND r.job_id = k.job_id"
-# The first reason that applies. Index: jobs_pkey, dead_runs_pkey, runs_pkey of the days since the event; at the end
-# of a backfill's failures, of all days. `latest` is the run of the event, or its newest repair.
-_CLOSE_REASONS = f"""
-SELECT CASE
-    WHEN j.job_id IS NULL THEN 'deleted'
-    WHEN NOT coalesce(j.extras #> '{{notify,to}}' ? k.channel, false) THEN 'unsubscribed'
-    WHEN k.kind = 'pause' THEN CASE WHEN NOT j.paused THEN 'resumed' END
-    WHEN k.kind = 'backfill' THEN CASE
-        WHEN EXISTS (SELECT FROM dead_runs d JOIN runs r USING (partition_id, job_id, scheduled_at)
-                     WHERE {_OF_JOB} AND {_OF_BACKFILL}) THEN NULL
-        WHEN EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.finished_at IS NULL
-                       AND (r.past_attempts IS NOT NULL OR r.rerun_of IS NOT NULL) AND {_OF_BACKFILL}) THEN NULL
-        WHEN latest.is_open THEN NULL
-        WHEN latest.status = 'succeeded' THEN 'recovered'
-        WHEN latest.status IS NULL THEN 'expired'
-        ELSE 'discarded' END
-    WHEN EXISTS (SELECT FROM runs r WHERE {_OF_JOB} AND r.scheduled_at >= latest.at AND r.status = 'succeeded'
-                   AND r.finished_at > k.since AND coalesce(r.stands_for, r.scheduled_at) >= latest.at)
-        THEN CASE WHEN k.kind = 'failure' THEN 'recovered' ELSE 'continued' END
-    WHEN j.paused THEN 'paused'
-    WHEN k.kind = 'failure' AND latest.status IS NULL THEN 'expired'
-    WHEN k.kind = 'failure' AND latest.status IN ('failed', 'cancelled') AND NOT latest.is_open THEN 'discarded'
-END
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(channels)s::text[], %(kinds)s::text[],
-            %(since)s::timestamptz[], %(scheduled_times)s::timestamptz[])
-     WITH ORDINALITY AS k (partition_id, job_id, channel, kind, since, scheduled_at, n)
-LEFT JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id AND j.deleted_at IS NULL
-LEFT JOIN LATERAL (SELECT * FROM runs r WHERE {_OF_JOB} AND r.scheduled_at = k.scheduled_at LIMIT 1) own ON true
-LEFT JOIN LATERAL (
-    SELECT * FROM ({newest_repairs_sql("k.partition_id", "k.job_id", "own.created_at")}) newest
-    WHERE own.task_kind = 'workflow' AND repaired_at = k.scheduled_at OFFSET 0
-) repair ON true
-CROSS JOIN LATERAL (
-    SELECT coalesce(own.stands_for, k.scheduled_at) AS at, coalesce(repair.status, own.status) AS status,
-           repair.status IS NOT NULL AND repair.finished_at IS NULL OR EXISTS (
-               SELECT FROM dead_runs r WHERE {_OF_JOB}
-                 AND r.scheduled_at = coalesce(repair.scheduled_at, k.scheduled_at)
-           ) AS is_open
-) latest
-ORDER BY k.n
-"""
+_RUN_EVENTS, _OTHER_EVENTS = (
+    _EVENTS.replace("RECORDS", records) for records in (_RUN_RECORDS, _OTHER_RECORDS)
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,19 +159,35 @@ def shard_now(conn: Connection) -> tuple[UUID, datetime]:
 
 def between(conn: Connection, team: str, start: datetime, end: datetime) -> list[Event]:
     """Return the events of a team after `start`, up to `end`."""
-    rows = named_rows(conn, _EVENTS, {"team": team, "start": start, "end": end})
-    return [Event(**row._asdict()) for row in rows]
+    arguments = {"team": team, "start": start, "end": end}
+    sources = conn.execute(_SOURCES, arguments).fetchall()
+    rows = named_rows(conn, _OTHER_EVENTS, arguments) if (None, None) in sources else []
+    for group in groups([key_at(job_id, at) for job_id, at in sources if job_id], lambda key: key):
+        rows += _run_events(conn, Days.of_keys(group), arguments)
+    merged: dict[tuple[str, str, UUID], Event] = {}
+    for event in (Event(**row._asdict()) for row in rows):
+        key = event.channel, event.cause, event.job_id
+        merged[key] = _merged(merged[key], event) if key in merged else event
+    return list(merged.values())
 
 
-def close_reasons(conn: Connection, jobs: Sequence[AffectedJob]) -> dict[AffectedJob, str]:
-    """Return the jobs that are no longer affected, each with the reason."""
-    arguments = {
-        "partitions": [job.partition for job in jobs],
-        "jobs": [job.job_id for job in jobs],
-        "channels": [job.channel for job in jobs],
-        "kinds": [job.kind for job in jobs],
-        "since": [job.since for job in jobs],
-        "scheduled_times": [job.scheduled_at for job in jobs],
-    }
-    rows = conn.execute(_CLOSE_REASONS, arguments)
-    return {job: reason for job, (reason,) in zip(jobs, rows, strict=True) if reason}
+def _run_events(conn: Connection, days: Days, arguments: dict[str, Any]) -> list[Any]:
+    reruns = [key_at(*row) for row in conn.execute(days.bind(_FAILED_RERUNS), arguments)]
+    repairs = list(of_backfills(conn, reruns))
+    keys = {"jobs": [key.job_id for key in repairs], "times": [key.scheduled_at for key in repairs]}
+    return named_rows(conn, days.bind(_RUN_EVENTS), arguments | keys)
+
+
+def _merged(first: Event, second: Event) -> Event:
+    """Combine the rows of two statements as `_EVENTS` combines records."""
+    latest = max(
+        first, second, key=lambda event: (event.kind != "breach", event.stands_for or event.scheduled_at)
+    )
+    return replace(
+        latest,
+        since=max(first.since, second.since),
+        events=first.events + second.events,
+        late_starts=first.late_starts + second.late_starts,
+        late_successes=first.late_successes + second.late_successes,
+        is_lasting=first.is_lasting or second.is_lasting,
+    )

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from itertools import islice
 from typing import Any
 
 from sqlalchemy import Connection, and_, case, func, or_, select
@@ -28,9 +29,10 @@ from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
 from tocsin.store.backfills.steps import first_runs_of
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
-from tocsin.store.run_sql import accounts
+from tocsin.store.run_sql import accounts, related_runs
 from tocsin.store.runs import reading, wait_causes
 from tocsin.store.runs.manual import key_of
+from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.schema.tables import audit_events, breaches, gaps, partitions, runs, takeovers
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import database_now, driver
@@ -46,7 +48,8 @@ _GAPS = 100  # gaps of a day that are searched for its first scheduled time
 # Index: runs_pkey of the days between.
 _RUNS = f"""
 SELECT scheduled_at, status, reason, task_kind, created_at FROM runs r
-WHERE partition_id = %s AND job_id = %s AND scheduled_at BETWEEN %s AND %s AND NOT {accounts.IS_REPAIR}
+WHERE partition_id = %s AND job_id = %s AND scheduled_at BETWEEN %s AND %s AND ON_DAYS(scheduled_at)
+  AND NOT {related_runs.IS_REPAIR}
 ORDER BY scheduled_at LIMIT %s
 """
 
@@ -85,7 +88,11 @@ def between(
 
 def _runs(conn: Connection, job: Job, start: datetime, end: datetime, limit: int) -> list[Occurrence]:
     """Return the runs; a repair has no entry of its own, and is shown at the time that it has repaired."""
-    rows = named_rows(driver(conn), _RUNS, (job.partition, job.job_id, start, end, limit))
+
+    def read(days: Days) -> list[Any]:
+        return named_rows(driver(conn), days.bind(_RUNS), (job.partition, job.job_id, start, end, limit))
+
+    rows = list(islice(scan(driver(conn), read, low=start, high=end, oldest_first=True), limit))
     return [
         Occurrence(
             scheduled_at=row.scheduled_at,
@@ -95,7 +102,7 @@ def _runs(conn: Connection, job: Job, start: datetime, end: datetime, limit: int
             reason=newest.reason,
         )
         for row, newest in zip(
-            rows, accounts.with_newest_repairs(driver(conn), job.job_id, rows), strict=True
+            rows, related_runs.with_newest_repairs(driver(conn), job.job_id, rows), strict=True
         )
     ]
 
@@ -154,12 +161,17 @@ def default_time(conn: Connection, job: Job, now: datetime) -> datetime:
         if latest or document.paused:
             return latest or following or now
     of_job = and_(runs.c.partition_id == job.partition, runs.c.job_id == job.job_id)
-    run = conn.execute(
+    last_fired = (
         select(runs.c.scheduled_at)
         .where(of_job, runs.c.origin == str(RunOrigin.SCHEDULE), runs.c.scheduled_at <= now)
         .order_by(runs.c.scheduled_at.desc())
         .limit(1)
-    ).scalar()
+    )
+
+    def read(days: Days) -> Sequence[datetime]:
+        return conn.scalars(last_fired.where(days.clause(runs.c.scheduled_at))).all()
+
+    run = next(scan(driver(conn), read, high=now), None)
     # The gap of an excluded day ends in the future.
     latest_of_gap = case((gaps.c.last_at <= now, gaps.c.last_at), else_=gaps.c.first_at)
     gap = conn.scalar(
@@ -255,13 +267,13 @@ def _run_facts(
     now: datetime,
     maintenance: Sequence[Window],
 ) -> time_facts.RunFacts | None:
-    old = first_runs_of(driver(conn), job.partition, job.job_id, [at]).get(at) if at < now - _DAY else None
+    old = first_runs_of(driver(conn), job.job_id, [at]).get(at) if at < now - _DAY else None
     key = key_of(job.job_id, old.scheduled_at if old else at)
     try:
         first = reading.get(conn, key, namespace, retention)
     except (GoneError, NotFoundError):
         return None
-    repairs = accounts.repairs_of(driver(conn), job.job_id, key.scheduled_at, first.row)
+    repairs = related_runs.repairs_of(driver(conn), job.job_id, key.scheduled_at, first.row)
     chain = [
         first,
         *(reading.get(conn, key_of(job.job_id, row.scheduled_at), namespace, retention) for row in repairs),

@@ -386,6 +386,7 @@ checks = Table(
     Column("within_us", BigInteger, nullable=False),
     Column("checked_to", Instant, nullable=False),  # the last scheduled time that was judged
     Column("check_at", Instant, nullable=False),
+    Column("searched_to", Instant),  # no run up to this time is left to judge; NULL: `checked_to`
     PrimaryKeyConstraint("partition_id", "job_id", "level"),
     Index("checks_due", "check_at"),
     comment="Service levels of jobs, and when to check them next; see `store/service_levels`",
@@ -621,6 +622,15 @@ dead_runs = Table(
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("dead_runs_newest", "failed_at"),
     comment="Failed runs that were neither retried nor dismissed",
+)
+skipped_runs = Table(
+    "skipped_runs",
+    metadata,
+    *run_key(),
+    Column("skipped_at", Instant, nullable=False),
+    PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
+    Index("skipped_runs_newest", "skipped_at"),
+    comment="Skipped runs that notifications report, which a trigger writes",
 )
 
 dead_messages = Table(

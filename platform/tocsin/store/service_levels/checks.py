@@ -10,22 +10,27 @@ The trigger fires times in order. So the records up to the pending time are comp
 pause cannot cause a false breach. A row is looked at every RELOOK at least, because the previous release edits
 schedules without updating it.
 
+A look that has judged all records stores how far it has read in `searched_to`. So a job that is paused, or runs once
+a year, does not make each look read the days since its last run.
+
 Weakness: a job with jitter is checked when its longest jitter has passed, which may be later than the deadline.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+import json
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from itertools import groupby
 from typing import Any
 
 from psycopg import Connection
 
 from tocsin.model.service_level import EXCUSED, KEPT, MISSED
 from tocsin.store.run_sql.accounts import maintenance_since
+from tocsin.store.run_sql.related_runs import key_at, repairs
+from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.service_levels import sql
 from tocsin.store.service_levels.judging import Judge, Judgement
 from tocsin.store.shards.arrays import array
@@ -37,6 +42,7 @@ TIMES = 20  # scheduled times of one check in one transaction
 RELOOK = timedelta(minutes=15)
 # Until the next look at a time that no node has fired, or at a run that may recover.
 _AGAIN = timedelta(seconds=10)
+_MICROSECOND = timedelta(microseconds=1)
 _GIVE_UP = timedelta(days=7)  # age at which a breach is no longer expected to recover
 
 
@@ -61,16 +67,63 @@ def check(conn: Connection, owned: Owned, retention: timedelta = timedelta(days=
         if not arguments:
             return result
         arguments |= {"jobs": JOBS, "times": TIMES, "again": _AGAIN, "relook": RELOOK, "give_up": _GIVE_UP}
-        if rows := named_rows(conn, sql.READ, arguments):
-            maintenance = maintenance_since(conn, min(row.checked_to for row in rows))
+        if due_checks := named_rows(conn, sql.LOCK, arguments):
+            maintenance = maintenance_since(conn, min(row.checked_to for row in due_checks))
             judge = Judge(conn, arguments["now"], retention, maintenance, TIMES)
-            by_check = groupby(rows, lambda row: (row.partition_id, row.job_id, row.level))
-            judgements = [judge.times_of(list(records)) for _, records in by_check]
+            judgements = [judge.times_of(records) for records in _read(conn, due_checks)]
             result.breached = _store_verdicts(conn, judgements, arguments["now"])
             _advance(conn, judgements, arguments)
-        if conn.execute(sql.MAY_RECOVER, arguments).rowcount:
-            conn.execute(sql.RECOVER, arguments)
+        if breaches := named_rows(conn, sql.LOCK_BREACHES, arguments):
+            _recover(conn, breaches, arguments)
     return result
+
+
+def _read(conn: Connection, checks: Sequence[Any]) -> list[list[Any]]:
+    """Return the next runs and gaps of each check in their order, or else its row without a record."""
+    arguments = {"checks": json.dumps([check._asdict() for check in checks], default=str), "times": TIMES}
+
+    def read(days: Days) -> list[Any]:
+        return named_rows(conn, days.bind(sql.READ), arguments)
+
+    rows: list[Any] = []
+    if behind := [check for check in checks if check.searched_to < check.horizon and not check.deleted]:
+        low, high = min(check.searched_to for check in behind), max(check.horizon for check in behind)
+        rows += scan(conn, read, low=low, high=high)
+    # Every statement returns the gaps, and a row for each check.
+    by_check: dict[Any, dict[Any, Any]] = defaultdict(dict)
+    for row in rows or read(Days(())):
+        by_check[row.partition_id, row.job_id, row.level][row.first, row.last is None] = row
+    return [
+        [records[key] for key in sorted(key for key in records if key[0])[:TIMES]] or list(records.values())
+        for _, records in sorted(by_check.items())
+    ]
+
+
+def _recover(conn: Connection, breaches: Sequence[Any], arguments: dict[str, Any]) -> None:
+    """Store which breaches have recovered; one of several times recovers with the last one."""
+    *keys, first_times, last_times, _ = _columns(breaches)
+
+    def read(days: Days) -> list[Any]:
+        return named_rows(conn, days.bind(sql.REACHED), (*keys, first_times, last_times))
+
+    rows = [
+        (breaches[row.n - 1], row) for row in scan(conn, read, low=min(first_times), high=max(last_times))
+    ]
+    chains = repairs(conn, [(breach.job_id, row.created_at) for breach, row in rows if row.repaired_at])
+    reached, reached_at = Counter[Any](), dict[Any, datetime]()
+    for breach, row in rows:
+        times, at = row.times, row.at
+        if row.repaired_at:
+            chain = chains.get(key_at(breach.job_id, row.repaired_at), [])
+            times, at = 1, min((repair.succeeded_at for repair in chain if repair.succeeded_at), default=None)
+        if at is not None:
+            reached[breach] += times
+            reached_at[breach] = max(at, reached_at.get(breach, at))
+    recovered_at = [
+        reached_at.get(breach) if reached[breach] >= breach.times else None for breach in breaches
+    ]
+    names = "keys", "job_ids", "levels", "times", "recovered_at"
+    conn.execute(sql.RECOVER, arguments | dict(zip(names, (*keys, first_times, recovered_at), strict=True)))
 
 
 def _columns(rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
@@ -112,13 +165,25 @@ def _advance(conn: Connection, judgements: Sequence[Judgement], arguments: dict[
         "pending",
         "paused_at",
         "checked_to",
+        "searched_to",
         "resume_at",
     )
     rows = [
         (
             check.partition_id, check.job_id, check.level, check.deleted, check.within_us + check.jitter_us,
-            check.pending, check.paused_at, checked_to, resume_at,
+            check.pending, check.paused_at, checked_to, _searched_to(check, checked_to, resume_at), resume_at,
         )
         for check, _, checked_to, resume_at in judgements
     ]  # fmt: skip
-    conn.execute(sql.ADVANCE, arguments | dict(zip(names, _columns(rows), strict=True)))
+    # Only a run whose deadline is before the next look can bring that look forward.
+    lags = {(check.within_us + check.jitter_us) * _MICROSECOND for check, *_ in judgements}
+    days = Days.of(arguments["now"] - lag + ahead for lag in lags for ahead in (timedelta(0), RELOOK))
+    conn.execute(days.bind(sql.ADVANCE), arguments | dict(zip(names, _columns(rows), strict=True)))
+
+
+def _searched_to(check: Any, checked_to: datetime, resume_at: datetime | None) -> datetime:
+    """Return the time up to which no run is left to judge. A later backfill adds no time that was required."""
+    searched_to: datetime = max(check.searched_to, checked_to)
+    if resume_at is None:  # the pending time has yet to get its run
+        searched_to = max(searched_to, check.horizon - _MICROSECOND * (check.horizon == check.pending))
+    return searched_to

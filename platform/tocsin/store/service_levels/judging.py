@@ -15,7 +15,7 @@ from tocsin import schedules
 from tocsin.model.account import Window, account_of
 from tocsin.model.service_level import EXCUSED, KEPT, LATE_NODE, MISSED, in_maintenance, verdict_of
 from tocsin.model.status import PLANNED_GAPS, GapReason, RunStatus
-from tocsin.store.run_sql.accounts import repairs_of
+from tocsin.store.run_sql.related_runs import repairs_of
 from tocsin.store.triggers.plans import SpecReader
 from tocsin.store.triggers.shifts import lost_time
 

@@ -7,11 +7,11 @@ from datetime import date, datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, Select, and_, exists, func, select, text, tuple_
+from sqlalchemy import Connection, Row, Select, and_, exists, func, select, tuple_
 
 from tocsin.store.jobs import JobRef
 from tocsin.store.jobs.records import matching
-from tocsin.store.schema.tables import LIVE_SQL, breaches, jobs, level_days, runs
+from tocsin.store.schema.tables import breaches, jobs, level_days, live_runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
@@ -95,11 +95,10 @@ def newest_breaches(
 
 def _open_conditions() -> list[Any]:
     """Return the conditions of a breach whose run is live: a failure is listed as such, a missed time as well."""
-    is_live = exists().where(_of_job(runs), runs.c.scheduled_at == breaches.c.scheduled_at, text(LIVE_SQL))
-    is_repair = runs.c.scheduled_at > breaches.c.scheduled_at, runs.c.stands_for == breaches.c.scheduled_at
-    has_live_repair = (jobs.c.task_kind == "workflow") & exists().where(
-        _of_job(runs), *is_repair, text(LIVE_SQL)
-    )
+    run = live_runs.c
+    is_live = exists().where(_of_job(live_runs), run.scheduled_at == breaches.c.scheduled_at)
+    is_repair = run.scheduled_at > breaches.c.scheduled_at, run.stands_for == breaches.c.scheduled_at
+    has_live_repair = (jobs.c.task_kind == "workflow") & exists().where(_of_job(live_runs), *is_repair)
     return [breaches.c.look_at.is_not(None), jobs.c.deleted_at.is_(None), is_live | has_live_repair]
 
 
