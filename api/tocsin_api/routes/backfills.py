@@ -312,22 +312,23 @@ def resume(call: Call) -> ApiResponse:
 
 def cancel(call: Call) -> ApiResponse:
     """POST /backfills/{backfillId}/cancel"""
-    response, backfill_id = _set_state(call, BackfillState.CANCELLED), _id(call)
-    partition = partition_of(backfill_id)
-    row = call.transaction(partition, lambda conn: records.get(conn, backfill_id, call.namespace))
-    # All groups: a node may have regrouped the runs meanwhile, and a repeated request completes an interrupted one.
-    for keys in records.live_groups(row):
-        call.transaction(partition, partial(records.cancel_runs, keys=keys, reason=row.reason))
-    return response
+    return _set_state(call, BackfillState.CANCELLED)
 
 
 def _set_state(call: Call, state: BackfillState) -> ApiResponse:
     backfill_id, reason = _id(call), call.body.reason
+    partition, row = partition_of(backfill_id), None
 
     def work(conn: Connection) -> ApiResponse:
-        return as_json(_view(records.set_state(conn, backfill_id, call.namespace, state, reason)))
+        nonlocal row
+        row = records.set_state(conn, backfill_id, call.namespace, state, reason)
+        return as_json(_view(row))
 
-    return call.idempotent(partition_of(backfill_id), work)
+    response = call.idempotent(partition, work)
+    if row is not None and state == BackfillState.CANCELLED:
+        for keys in records.live_groups(row)[1:]:
+            call.transaction(partition, partial(records.cancel_runs, keys=keys, reason=reason))
+    return response
 
 
 def _id(call: Call) -> UUID:
