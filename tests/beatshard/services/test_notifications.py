@@ -175,6 +175,7 @@ def test_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, job:
 def test_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job: UUID) -> None:
     team.run(job, "skipped", "overlap")
     team.run(job, "skipped", "upstream")
+    team.db.execute("UPDATE runs SET finished_at = now()")  # the product skips such a run by an update
     team.succeed(job)
     assert team.titles() == [
         "Skipped for an upstream job: job (upstream)",
@@ -184,7 +185,7 @@ def test_run_that_is_skipped_for_its_upstream_job_is_reported(team: Team, job: U
 
 def test_run_that_a_worker_skips_is_reported_as_missed(team: Team, job: UUID) -> None:
     team.run(job, "skipped", "replaced")
-    team.db.execute("UPDATE runs SET attempt = 1")
+    team.db.execute("UPDATE runs SET attempt = 1, finished_at = now()")
     assert team.titles() == ["Scheduled time missed: job (missed)"]
 
 

@@ -208,6 +208,8 @@ def test_time_that_is_fired_during_a_check_breaches_at_its_deadline(
     read = checks.named_rows
 
     def fire_then_read(*arguments: Any) -> Any:
+        if arguments[1] != checks.sql.LOCK:
+            return read(*arguments)
         tocsin.clock.set(START + SECOND / 10)
         with connect(tocsin.settings.database_url) as node:
             assert firing.fire(node, tocsin._plans, tocsin.loop.epochs, limit=100).due
