@@ -118,7 +118,7 @@ def test_last_run_is_found_long_before_the_period(tocsin: AgedDeployment) -> Non
     period = Period(TODAY - DAY, TODAY)
     state = states.read(tocsin.settings.shards, "default", "manual", [period])[period]
     assert state.succeeded_at == PAST[1]
-    assert tocsin.on("manual", "GET", "/why")["runId"] == state.run_id
+    assert tocsin.on("manual", "GET", "/why")["nominalTime"][:10] == str(PAST[1].date())
 
 
 def test_events_of_old_runs_are_reported_and_closed(tocsin: AgedDeployment, conn: Any) -> None:

@@ -11,7 +11,6 @@ has the time. A time whose workflow was repaired counts by the newest repair.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
 from typing import Any
@@ -287,9 +286,7 @@ def _start(
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
         size = max(free - len(create) - len(repeat), min(4 * progress.examined, LOOK))
         times = times_in(schedule, backfill.cursor, backfill.to_at, size)
-        # The rollback releases the days of further looks, which would add up.
-        with conn.transaction(force_rollback=True) if progress.examined else nullcontext():
-            runs = runs_of(conn, backfill.job_id, times)
+        runs = runs_of(conn, backfill.job_id, times)
         statuses = {at: run.status for at, run in runs.items()}
         statuses = without(statuses, times, _excluded(conn, partition, backfill.job_id, times))
         for at in times:

@@ -19,10 +19,11 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import COLUMNS
 from tocsin.store.run_sql.accounts import SUCCEEDED_AT
-from tocsin.store.schema.day_ranges import Days, groups, read_in_groups, scan
+from tocsin.store.schema.day_ranges import Days, groups, scan
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows
 
+_MAX_KEPT_DAYS = 4  # that a read by keys leaves locked
 _OF_RUN = "(e.partition_id, e.job_id, e.scheduled_at) = (r.partition_id, r.job_id, r.scheduled_at)"
 # Whether a reset has created the run `r`, unlike a plain rerun. Releases up to 0.2.0 set no `stands_for`, so their
 # repairs are recognized by the event. Index: workflow_events_pkey, workflow_inbox_pkey.
@@ -80,14 +81,13 @@ def key_at(job_id: UUID, at: datetime) -> RunKey:
 
 def read_runs(conn: Connection[Any], statement: str, keys: Collection[RunKey]) -> list[Any]:
     """Return the rows of a query that has `ON_DAYS` and the arguments of `OF_KEYS`."""
-
-    def read(group: Sequence[RunKey]) -> list[Any]:
-        return named_rows(conn, Days.of_keys(group).bind(statement), key_arguments(group))
-
-    # Callers read several times in one transaction, so not even the first of many groups stays locked.
-    has_many_days = len(groups(list(keys), lambda key: key)) > 1
-    with conn.transaction(force_rollback=True) if has_many_days else nullcontext():
-        return read_in_groups(conn, list(keys), lambda key: key, read)
+    # Unlike with `read_in_groups`, the first group is released too: callers read several times in one transaction.
+    has_many_days = len({key.scheduled_at.date() for key in keys}) > _MAX_KEPT_DAYS
+    rows: list[Any] = []
+    for group in groups(list(keys), lambda key: key):
+        with conn.transaction(force_rollback=True) if has_many_days else nullcontext():
+            rows += named_rows(conn, Days.of_keys(group).bind(statement), key_arguments(group))
+    return rows
 
 
 def states_of(conn: Connection[Any], keys: Collection[RunKey]) -> dict[RunKey, Any]:
