@@ -204,7 +204,7 @@ def test_backfill_over_many_days_starts_and_cancels_all_its_runs(tocsin: AgedDep
     ((partition, backfill_id),) = steps.open_backfills(conn, list(tocsin.loop.epochs))
     arguments = tocsin.loop.epochs, partition, backfill_id, timedelta(days=400), tocsin.settings.shards
     assert [steps.step(conn, *arguments).started for _ in range(5)] == [16, 16, 16, 12, 0]
-    tocsin.request("POST", f"/backfills/{backfill['id']}/cancel", {})
+    tocsin.request("POST", f"/backfills/{backfill['backfillId']}/cancel", {})
     steps.step(conn, *arguments)
     cancelled = "SELECT scheduled_at FROM runs WHERE status = 'cancelled' ORDER BY 1"
     assert [at for (at,) in tocsin.db.execute(cancelled)] == PAST[1::2]
