@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta
+from functools import partial
 from itertools import pairwise
 from math import ceil
 from typing import Any
@@ -201,12 +202,12 @@ def _statuses(
     conn: Connection, call: Call, job: Job, times: list[datetime], oldest: datetime
 ) -> dict[datetime, str]:
     """Return the statuses of the times that have a run, are excluded, or may have run."""
-    runs = runs_of(driver(conn), job.partition, job.job_id, times)
+    runs = runs_of(driver(conn), job.job_id, times)
     excluded = records.excluded(conn, job, times[0], times[-1])
     statuses = model.without({at: run.status for at, run in runs.items()}, times, excluded)
     before = [at for at in times if at < job.created_at]
     earlier = deleted_namesake(conn, replace(call.job, name=job.name)) if before else None
-    of_earlier = runs_of(driver(conn), job.partition, earlier.job_id, before) if earlier else {}
+    of_earlier = runs_of(driver(conn), earlier.job_id, before) if earlier else {}
     return {at: "unknown" for at in times if at < oldest or at in of_earlier} | statuses
 
 
@@ -316,11 +317,18 @@ def cancel(call: Call) -> ApiResponse:
 
 def _set_state(call: Call, state: BackfillState) -> ApiResponse:
     backfill_id, reason = _id(call), call.body.reason
+    partition, row = partition_of(backfill_id), None
 
     def work(conn: Connection) -> ApiResponse:
-        return as_json(_view(records.set_state(conn, backfill_id, call.namespace, state, reason)))
+        nonlocal row
+        row = records.set_state(conn, backfill_id, call.namespace, state, reason)
+        return as_json(_view(row))
 
-    return call.idempotent(partition_of(backfill_id), work)
+    response = call.idempotent(partition, work)
+    if row is not None and state == BackfillState.CANCELLED:
+        for keys in records.live_groups(row)[1:]:
+            call.transaction(partition, partial(records.cancel_runs, keys=keys, reason=reason))
+    return response
 
 
 def _id(call: Call) -> UUID:
