@@ -18,6 +18,7 @@ from tocsin.model.duration import Document, Whole
 from tocsin.model.release import REFRESH_SECONDS, Release, Releases
 from tocsin.model.responses import Out
 from tocsin.store.cluster import releases
+from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards import Shard, transactions
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import driver
@@ -143,9 +144,13 @@ async def activate(call: Call) -> ApiResponse:
         call.record_change()
         return [other.name for other in registered.related(release) if other is not release]
 
+    def free_on_days(conn: Connection, days: Days) -> None:
+        pins.free_unbegun(driver(conn), replaced, days)
+
     def free_unbegun() -> ApiResponse:
         for shard in call.settings.shards.shards:
-            transactions.run(shard, lambda conn: pins.free_unbegun(driver(conn), replaced))
+            for days in transactions.run(shard, lambda conn: pins.unbegun_days(driver(conn), replaced)):
+                transactions.run(shard, partial(free_on_days, days=days))
         return index(call)
 
     replaced = await call.runtime.in_thread(make_current)
@@ -196,7 +201,8 @@ def move(call: Call) -> ApiResponse:
     moved = [
         str(key)
         for checked in by_shard.values()
-        for key in call.audited(next(iter(checked)).partition, partial(work, checked=checked))
+        for group in groups(list(checked.items()), lambda item: item[0])
+        for key in call.audited(group[0][0].partition, partial(work, checked=dict(group)))
     ]
     return as_json(
         serialize(

@@ -14,8 +14,7 @@ from sqlalchemy import Connection, select, text, tuple_
 from tocsin.clock import to_micros
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey, partition_of
-from tocsin.model.status import LIVE
-from tocsin.store.schema.tables import jobs, runs, workflow_jobs
+from tocsin.store.schema.tables import jobs, live_runs, workflow_jobs
 
 _LOCK = text("SELECT pg_advisory_xact_lock(hashtext('tocsin workflow'), hashtext(:name))")
 
@@ -57,12 +56,11 @@ def started_jobs(conn: Connection, job_ids: Collection[UUID]) -> list[Any]:
 
 
 def live_run(conn: Connection, job_id: UUID) -> RunKey | None:
-    """Return the job's newest live run. Index: runs_pkey. Cost: the later runs of the job, or all of them."""
+    """Return the job's newest live run. Index: runs_pkey, old_live_runs_pkey. Cost: its runs since the horizon."""
     scheduled_at = conn.execute(
-        select(runs.c.scheduled_at)
-        .where(runs.c.partition_id == partition_of(job_id), runs.c.job_id == job_id)
-        .where(runs.c.status.in_(sorted(LIVE)))
-        .order_by(runs.c.scheduled_at.desc())
+        select(live_runs.c.scheduled_at)
+        .where(live_runs.c.partition_id == partition_of(job_id), live_runs.c.job_id == job_id)
+        .order_by(live_runs.c.scheduled_at.desc())
         .limit(1)
     ).scalar()
     return None if scheduled_at is None else RunKey(job_id, to_micros(scheduled_at))

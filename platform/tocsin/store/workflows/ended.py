@@ -12,6 +12,7 @@ from sqlalchemy import Connection, text
 
 from tocsin.ids import RunKey, own_run
 from tocsin.store.runs import manual
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.shards.transactions import database_now
 
 # Name of the workflow that these runs execute. Workers of earlier releases do not know it and pass the run on.
@@ -21,7 +22,7 @@ _START_WITHIN = "10 minutes"
 _TIMEOUT_SECONDS = 60
 
 # The workflow's run is locked, so the numbers of these runs follow each other. Index: runs_pkey, jobs_pkey.
-_ASK = text("""
+_ASK = """
 WITH asked AS MATERIALIZED (
     SELECT j.*, r.job_version, r.tier AS run_tier, coalesce(r.own ->> 'pool', j.pool) AS run_pool,
            coalesce(r.own, j.definition) #>> '{task,workflow,name}' AS function
@@ -40,7 +41,8 @@ WITH asked AS MATERIALIZED (
 )
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own)
 SELECT partition_id, :own_job, coalesce(
-           (SELECT max(r.scheduled_at) FROM runs r WHERE r.partition_id = :part AND r.job_id = :own_job),
+           (SELECT max(r.scheduled_at) FROM runs r
+            WHERE r.partition_id = :part AND r.job_id = :own_job AND ON_DAYS(r.scheduled_at)),
            :scheduled_at
        ) + interval '1 microsecond', 'scheduled', 'manual', 0, job_version, run_tier, 'workflow',
        jsonb_build_object(
@@ -49,7 +51,7 @@ SELECT partition_id, :own_job, coalesce(
            'timeoutSec', CAST(:timeout AS int), 'retryPolicy', '{}'::jsonb,
            'startBy', clock_timestamp() + CAST(:give_up AS interval))
 FROM asked RETURNING scheduled_at, job_version
-""")
+"""
 
 
 def ask(conn: Connection, key: RunKey, answer_id: str, query: dict[str, Any]) -> None:
@@ -57,7 +59,7 @@ def ask(conn: Connection, key: RunKey, answer_id: str, query: dict[str, Any]) ->
     # Not the job of the workflow's activities: a retry of the workflow adds runs to that one.
     own_job = own_run(own_run(key, 0), 0).job_id
     row = conn.execute(
-        _ASK,
+        text(Days.with_children([key]).bind(_ASK)),
         {
             "part": key.partition,
             "job": key.job_id,

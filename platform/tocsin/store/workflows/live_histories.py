@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -10,6 +11,7 @@ from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
+from tocsin.store.schema.day_ranges import Days, read_in_groups
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.workflows import sql
 from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, WORKFLOWS
@@ -20,7 +22,7 @@ MAX_EVENTS, MAX_BYTES = 200, 32 * 1024  # of each workflow; the bytes are compre
 _OF_TEAM = f"""{WORKFLOWS} AND j.namespace = %(namespace)s
     AND (%(held)s::int2[] IS NULL OR r.partition_id = ANY(%(held)s))"""
 _NEWEST = "ORDER BY created_at DESC, job_id DESC, scheduled_at DESC LIMIT %(limit)s"
-# Index: runs_workflows, read in its order for each state; jobs_pkey.
+# Index: runs_workflows and old_live_runs_workflows, read in their order for each state; jobs_pkey.
 _PAGE = f"""
 SELECT w.* FROM unnest(ARRAY['live', 'troubled']) AS s (state), LATERAL (
     SELECT r.job_id, r.scheduled_at, r.created_at, coalesce(r.own #>> '{{task,workflow,workflowId}}', j.name),
@@ -68,10 +70,16 @@ def page(
         "at": key and key.scheduled_at,
     }
     rows = conn.execute(_PAGE.encode(), arguments | {"namespace": namespace, "held": held, "limit": limit})
-    if workflows := [LiveHistory(RunKey(job_id, to_micros(at)), *fields) for job_id, at, *fields in rows]:
-        arguments = key_arguments([workflow.key for workflow in workflows])
-        arguments |= {"after": array([0] * len(workflows)), "events": MAX_EVENTS, "bytes": MAX_BYTES}
-        for n, number, kind, at, data, has_more in conn.execute(sql.HISTORY, arguments):
-            workflows[n - 1].events.append((number, Event(kind=Kind(kind), at=at, data=from_text(data))))
-            workflows[n - 1].has_more = has_more
+    workflows = [LiveHistory(RunKey(job_id, to_micros(at)), *fields) for job_id, at, *fields in rows]
+
+    def read(group: Sequence[LiveHistory]) -> list[tuple[Any, ...]]:
+        keys = [workflow.key for workflow in group]
+        limits = {"after": array([0] * len(keys)), "events": MAX_EVENTS, "bytes": MAX_BYTES}
+        events = conn.execute(Days.of_keys(keys).bind(sql.HISTORY).encode(), key_arguments(keys) | limits)
+        return [(group[n - 1], *fields) for n, *fields in events]
+
+    events = read_in_groups(conn, workflows, lambda workflow: workflow.key, read)
+    for workflow, number, kind, at, data, has_more in events:
+        workflow.events.append((number, Event(kind=Kind(kind), at=at, data=from_text(data))))
+        workflow.has_more = has_more
     return workflows

@@ -10,54 +10,55 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from datetime import timedelta
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from sqlalchemy import Connection, select, text
 
+from tocsin import ids
 from tocsin.clock import to_micros
 from tocsin.errors import NotFoundError
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
 from tocsin.store.jobs import JobRef
 from tocsin.store.runs.manual import key_of, run_condition
+from tocsin.store.schema.day_ranges import CHILDREN_SPAN, Days, read_in_groups, scan
 from tocsin.store.schema.tables import jobs, runs
+from tocsin.store.shards.arrays import array, key_arguments
+from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import starting
 
-# A workflow's activities and children have the microseconds after its own time.
-CHILDREN_SPAN = timedelta(hours=1)
 _MAX_DEPTH = 100
+_LONGEST_RESET = timedelta(days=1)  # a reset inserts the new run before it ends the old one
 
-# Index: runs_pkey, jobs_pkey. Cost: look-ups for each child and each of its ancestors. A detached child that was
-# started by a worker of an earlier release does not know its parent, and has no row here.
-_NAMES = """
-WITH RECURSIVE line AS (
-    SELECT n, partition_id, job_id, scheduled_at, '' AS path
-    FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[])
-         WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
-    UNION ALL
-    SELECT l.n, l.partition_id, (r.parent ->> 'job')::uuid, (r.parent ->> 'at')::timestamptz, '/' || r.id || l.path
-    FROM line l
-    CROSS JOIN LATERAL (
-        SELECT coalesce(r.own ->> 'id', r.own ->> 'seq') AS id, coalesce(r.own -> 'of', r.own -> 'parent') AS parent
-        FROM runs r
-        WHERE r.partition_id = l.partition_id AND r.job_id = l.job_id AND r.scheduled_at = l.scheduled_at
-          AND r.own IS NOT NULL
-        LIMIT 1
-    ) r
-)
-SELECT l.n, l.job_id, l.scheduled_at, l.path, j.name, l.scheduled_at = j.newest
-FROM line l
-CROSS JOIN LATERAL (
-    SELECT j.name, (SELECT max(r.scheduled_at) FROM runs r
-                    WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id) AS newest
-    FROM jobs j
-    WHERE j.partition_id = l.partition_id AND j.job_id = l.job_id AND NOT EXISTS (
-        SELECT FROM workflow_jobs w
-        WHERE w.partition_id = j.partition_id AND w.job_id = j.job_id AND w.sort = 'hidden')
-    LIMIT 1
-) j
+# Index: runs_pkey, jobs_pkey, workflow_jobs_pkey. Returns the parent of a child, and the name of any other workflow.
+# A detached child that was started by a worker of an earlier release has neither. A started workflow that has never
+# ended cannot have a later run.
+_PARENTS = """
+SELECT k.n, coalesce(r.own ->> 'id', r.own ->> 'seq') AS id,
+       (r.parent ->> 'job')::uuid AS parent_job, (r.parent ->> 'at')::timestamptz AS parent_at,
+       CASE WHEN j.sort IS DISTINCT FROM 'hidden' THEN j.name END AS name,
+       j.sort = 'started' AND r.has_never_ended AS is_newest
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+     WITH ORDINALITY AS k (part, job, at, n)
+LEFT JOIN LATERAL (
+    SELECT own, coalesce(own -> 'of', own -> 'parent') AS parent,
+           finished_at IS NULL AND past_attempts IS NULL AS has_never_ended
+    FROM runs WHERE partition_id = k.part AND job_id = k.job AND scheduled_at = k.at AND ON_DAYS(scheduled_at) LIMIT 1
+) r ON true
+LEFT JOIN LATERAL (
+    SELECT name, (SELECT sort FROM workflow_jobs WHERE partition_id = k.part AND job_id = k.job)
+    FROM jobs WHERE partition_id = k.part AND job_id = k.job LIMIT 1
+) j ON true
+"""
+# Index: runs_pkey. Cost: a look-up for each job and day.
+_NEWEST_TIMES = """
+SELECT k.job, (
+    SELECT scheduled_at FROM runs WHERE partition_id = k.part AND job_id = k.job AND ON_DAYS(scheduled_at)
+    ORDER BY scheduled_at DESC LIMIT 1)
+FROM unnest(%s::int2[], %s::uuid[]) AS k (part, job)
 """
 # Index: runs_pkey, workflow_events_pkey. The first event of a chapter names the run in which the workflow began.
 _PREDECESSOR = text("""
@@ -67,19 +68,21 @@ SELECT r.rerun_of, r.own #>> '{task,workflow,runId}' AS continued, (
     ORDER BY e.number LIMIT 1) AS seed
 FROM runs r WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = :at
 """)
-# Index: runs_pkey. Cost: the later runs of the job. A detached child is continued by the last of its own runs; see
-# `resets`.
-_SUCCESSOR = text("""
+# Index: runs_pkey. Cost: the later runs of the job on these days. A detached child is continued by the last of its
+# own runs; see `resets`.
+_SUCCESSOR = """
 SELECT job_id, scheduled_at FROM runs
-WHERE partition_id = :part AND job_id = :job AND scheduled_at > :at AND rerun_of = :at AND NOT EXISTS (
-    SELECT FROM workflow_jobs WHERE partition_id = :part AND job_id = :job AND sort = 'hidden')
+WHERE partition_id = %(part)s AND job_id = %(job)s AND scheduled_at > %(at)s AND ON_DAYS(scheduled_at)
+  AND rerun_of = %(at)s
+  AND NOT EXISTS (SELECT FROM workflow_jobs WHERE partition_id = %(part)s AND job_id = %(job)s AND sort = 'hidden')
 UNION ALL
 SELECT job_id, scheduled_at FROM (
-    SELECT job_id, scheduled_at, own FROM runs WHERE partition_id = :part AND job_id = :own_job AND scheduled_at > :at
+    SELECT job_id, scheduled_at, own FROM runs
+    WHERE partition_id = %(part)s AND job_id = %(own_job)s AND scheduled_at > %(at)s AND ON_DAYS(scheduled_at)
     ORDER BY scheduled_at DESC LIMIT 1
-) r WHERE own #>> '{task,workflow,runId}' = :run
+) r WHERE own #>> '{task,workflow,runId}' = %(run)s
 ORDER BY scheduled_at DESC LIMIT 1
-""")
+"""
 
 
 def partition_of(workflow_id: str, namespace: str) -> int:
@@ -122,6 +125,8 @@ def _newest(conn: Connection, name: str, namespace: str) -> RunKey | None:
 
 def _newest_reset(conn: Connection, key: RunKey) -> RunKey:
     """Return the run that continues one of a job, or that run. Index: runs_pkey. Cost: the job's later runs."""
+    if (low := _earliest_successor_time(conn, key)) is None:
+        return key
     resets = select(runs.c.rerun_of, runs.c.scheduled_at, runs.c.stands_for).where(
         runs.c.partition_id == key.partition,
         runs.c.job_id == key.job_id,
@@ -130,7 +135,11 @@ def _newest_reset(conn: Connection, key: RunKey) -> RunKey:
         runs.c.stands_for.is_not(None),
     )
     times = {key.scheduled_at}
-    for row in conn.execute(resets.order_by(runs.c.scheduled_at)):
+
+    def read(days: Days) -> Any:
+        return conn.execute(resets.where(days.clause(runs.c.scheduled_at)).order_by(runs.c.scheduled_at))
+
+    for row in scan(driver(conn), read, low=low, oldest_first=True):
         if row.rerun_of in times or row.stands_for == key.scheduled_at:  # runs in between may have expired
             times.add(row.scheduled_at)
     return key_of(key.job_id, max(times))
@@ -159,12 +168,28 @@ def _predecessor(conn: Connection, key: RunKey) -> RunKey | None:
 
 def newest_successor(conn: Connection, key: RunKey) -> RunKey:
     """Return the last of the runs that repeat or continue this one and each other; the run itself if none does."""
-    while True:
-        parameters = {"part": key.partition, "job": key.job_id, "at": key.scheduled_at, "run": str(key)}
-        row = conn.execute(_SUCCESSOR, parameters | {"own_job": own_run(key, 0).job_id}).first()
-        if row is None:
-            return key
-        key = key_of(row.job_id, row.scheduled_at)
+    while (successor := _successor(conn, key)) is not None:
+        key = successor
+    return key
+
+
+def _successor(conn: Connection, key: RunKey) -> RunKey | None:
+    if (low := _earliest_successor_time(conn, key)) is None:
+        return None
+    arguments = {"part": key.partition, "job": key.job_id, "at": key.scheduled_at, "run": str(key)}
+    arguments["own_job"] = own_run(key, 0).job_id
+    rows = scan(
+        driver(conn), lambda days: named_rows(driver(conn), days.bind(_SUCCESSOR), arguments), low=low
+    )
+    return next((key_of(row.job_id, row.scheduled_at) for row in rows), None)
+
+
+def _earliest_successor_time(conn: Connection, key: RunKey) -> datetime | None:
+    """Return a time before which no run repeats or continues this one; None if it has never ended."""
+    run = conn.execute(select(runs.c.finished_at, runs.c.past_attempts).where(run_condition(key))).first()
+    if run is None or run.past_attempts is not None:  # a redrive has removed the time of its first end
+        return key.scheduled_at
+    return None if run.finished_at is None else max(key.scheduled_at, run.finished_at - _LONGEST_RESET)
 
 
 def _child(conn: Connection, parent: RunKey, name: str) -> RunKey | None:
@@ -194,12 +219,45 @@ def of_parent(parent: RunKey) -> tuple[Any, ...]:
 
 def names_of_children(conn: Connection, keys: Sequence[RunKey]) -> dict[RunKey, str]:
     """Return the workflow IDs of these children, without those whose parent is unknown."""
-    columns = (
-        [key.partition for key in keys],
-        [key.job_id for key in keys],
-        [key.scheduled_at for key in keys],
-    )
-    return {
-        keys[n - 1]: (name if is_newest else str(RunKey(job_id, to_micros(at)))) + path
-        for n, job_id, at, path, name, is_newest in driver(conn).execute(_NAMES, columns)
+
+    def read(group: Sequence[RunKey]) -> list[tuple[RunKey, Any]]:
+        rows = named_rows(driver(conn), Days.of_keys(group).bind(_PARENTS), key_arguments(group))
+        return [(group[row.n - 1], row) for row in rows]
+
+    # One generation at a time: a detached child that was reset may be many days after its parent.
+    paths, roots = {key: (key, "") for key in keys}, {}
+    while ancestors := list({ancestor for ancestor, _ in paths.values()} - roots.keys()):
+        rows = dict(read_in_groups(driver(conn), ancestors, lambda key: key, read))
+        roots |= {key: row for key, row in rows.items() if row.parent_job is None}
+        for key, (ancestor, path) in paths.items():
+            if ancestor not in roots:
+                row = rows[ancestor]
+                paths[key] = key_of(row.parent_job, row.parent_at), f"/{row.id}{path}"
+    newest = newest_times(conn, {key.job_id for key, row in roots.items() if row.name and not row.is_newest})
+    names = {
+        key: row.name if row.is_newest or newest.get(key.job_id) == key.scheduled_at else str(key)
+        for key, row in roots.items()
+        if row.name
     }
+    return {key: names[root] + path for key, (root, path) in paths.items() if root in names}
+
+
+def newest_times(
+    conn: Connection, job_ids: Collection[UUID], low: datetime | None = None
+) -> dict[UUID, datetime]:
+    """Return the time of the newest run of each job that has one. Days before that of `low` are not searched.
+
+    Cost: the days back to the oldest of these runs; all days if a job has none.
+    """
+    times: dict[UUID, datetime] = {}
+    pending = list(job_ids)
+
+    def read(days: Days) -> list[list[Any]]:
+        arguments = array([*map(ids.partition_of, pending)]), array(pending)
+        return [named_rows(driver(conn), days.bind(_NEWEST_TIMES), arguments)]
+
+    batches = scan(driver(conn), read, low=low)
+    while pending and (rows := next(batches, None)):
+        times |= {job_id: at for job_id, at in rows if at is not None}
+        pending = [job_id for job_id, at in rows if at is None]
+    return times

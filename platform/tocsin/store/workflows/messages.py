@@ -22,6 +22,7 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
+from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.arrays import key_arguments, text_array
 from tocsin.store.shards.transactions import BusyError, StaleReadError, database_now
@@ -69,7 +70,7 @@ SELECT (SELECT namespace FROM jobs j WHERE j.partition_id = k.partition_id AND j
     (SELECT answer FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
      AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.id),
     (SELECT data FROM workflow_events e WHERE e.partition_id = k.partition_id AND e.job_id = k.job_id
-     AND e.scheduled_at = k.scheduled_at AND e.scheduled_at BETWEEN %(low)s AND %(high)s
+     AND e.scheduled_at = k.scheduled_at AND ON_DAYS(e.scheduled_at)
      AND e.kind = 'updated' AND e.data ->> 'id' = k.id LIMIT 1))
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(ids)s::text[])
      WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, id, n)
@@ -190,13 +191,15 @@ async def complete_replies(
     conn: AsyncConnection[Any], requests: Sequence[tuple[AwaitedEvent, str]]
 ) -> list[Reply | None]:
     """Return the answers that exist, each for a caller of the given namespace; `reply` explains the others."""
-    arguments = key_arguments([awaited.key for awaited, _ in requests])
-    arguments["ids"] = text_array(awaited.answer for awaited, _ in requests)
-    rows = await (await conn.execute(_ANSWERS, arguments)).fetchall()
-    return [
-        _reply(awaited.key, data) if data is not None and namespace == caller else None
-        for (awaited, caller), (namespace, data) in zip(requests, rows, strict=True)
-    ]
+    replies: dict[tuple[AwaitedEvent, str], Reply] = {}
+    for group in groups(requests, lambda request: request[0].key):
+        keys = [awaited.key for awaited, _ in group]
+        arguments = key_arguments(keys) | {"ids": text_array(awaited.answer for awaited, _ in group)}
+        cursor = await conn.execute(Days.of_keys(keys).bind(_ANSWERS).encode(), arguments)
+        for (awaited, caller), (namespace, data) in zip(group, await cursor.fetchall(), strict=True):
+            if data is not None and namespace == caller:
+                replies[awaited, caller] = _reply(awaited.key, data)
+    return [replies.get(request) for request in requests]
 
 
 def _has_ended(conn: Connection, key: RunKey) -> bool:

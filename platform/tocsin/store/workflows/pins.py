@@ -16,18 +16,19 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.release import BUILT_IN, Release, Releases
 from tocsin.store.run_sql.routing import SEND_AGAIN
+from tocsin.store.schema.day_ranges import Days, groups, scan
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.wakeups import NOTIFY
 
 _KEYS = "%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]"
 _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
-_HAS_HISTORY = f"EXISTS (SELECT FROM workflow_events x WHERE {_OF_RUN} OFFSET 0)"
+_EVENTS = f"workflow_events x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)"
 FUNCTION = "coalesce(r.own, j.definition) #>> '{task,workflow,name}'"
 POOL = "coalesce(r.own ->> 'pool', j.pool)"
 STATE = "workflow_state(r.task_kind, r.status, r.reason, r.attempt, r.own)"
-# Selects the teams' own workflows `r` with their jobs `j`.
-WORKFLOWS = f"""runs r JOIN jobs j USING (partition_id, job_id)
+# Selects the teams' own live workflows `r` with their jobs `j`.
+WORKFLOWS = f"""live_runs r JOIN jobs j USING (partition_id, job_id)
     WHERE r.task_kind = 'workflow' AND starts_with({FUNCTION}, '{BUILT_IN}') IS NOT TRUE"""
 
 # Index: runs_pkey of the scheduled days. Locks in the order of the keys, like a heartbeat.
@@ -37,18 +38,28 @@ WITH asked AS MATERIALIZED (
         AS x (partition_id, job_id, scheduled_at, token, release, is_pinned) ORDER BY 1, 2, 3
 )
 UPDATE runs r SET release = x.release, is_pinned = x.is_pinned FROM asked x
-WHERE {_OF_RUN} AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.lease_token = x.token
+WHERE {_OF_RUN} AND ON_DAYS(r.scheduled_at) AND r.lease_token = x.token
 """
-# Index: runs_workflows, jobs_pkey. Cost: all live workflows.
+# Index: runs_workflows. Cost: all live workflows. OFFSET 0 prevents a walk through all runs in the order of time.
+_OLDEST = f"""
+SELECT min(scheduled_at) FROM (SELECT scheduled_at FROM live_runs r WHERE {STATE} IN ('live', 'troubled') OFFSET 0) r
+"""
+# Index: runs_workflows, old_live_runs_times, jobs_pkey, workflow_events_pkey. Cost: the live workflows of these days.
 _COUNT = f"""
 SELECT r.release, {FUNCTION}, {POOL}, count(*), min(coalesce(r.own #>> '{{task,workflow,workflowId}}', j.name))
-FROM {WORKFLOWS} AND {STATE} IN ('live', 'troubled') AND (r.release IS NOT NULL OR {_HAS_HISTORY})
+FROM {WORKFLOWS} AND {STATE} IN ('live', 'troubled') AND ON_DAYS(r.scheduled_at)
+    AND (r.release IS NOT NULL OR EXISTS (SELECT FROM {_EVENTS} OFFSET 0))
 GROUP BY 1, 2, 3
 """
-# Index: runs_workflows. A workflow that a worker has passed on counts as troubled.
+# A workflow that a worker has passed on counts as troubled.
+_IS_UNBEGUN = (
+    f"{STATE} = 'troubled' AND r.own IS NULL AND r.release = ANY(%(releases)s) AND r.is_pinned IS NOT TRUE"
+)
+# Index: runs_workflows.
+_UNBEGUN = f"SELECT r.job_id, r.scheduled_at FROM live_runs r WHERE {_IS_UNBEGUN}"
+# Index: runs_workflows.
 _LOCK_UNBEGUN = f"""
-SELECT r.job_id, r.scheduled_at FROM runs r
-WHERE {STATE} = 'troubled' AND r.own IS NULL AND r.release = ANY(%s) AND r.is_pinned IS NOT TRUE
+SELECT r.job_id, r.scheduled_at FROM runs r WHERE {_IS_UNBEGUN} AND ON_DAYS(r.scheduled_at)
 FOR NO KEY UPDATE SKIP LOCKED
 """
 _CHOSEN = f"""unnest({_KEYS}) AS k (partition_id, job_id, scheduled_at)
@@ -57,11 +68,12 @@ _CHOSEN = f"""unnest({_KEYS}) AS k (partition_id, job_id, scheduled_at)
 _LOCK_IDLE = f"""
 SELECT r.job_id, r.scheduled_at, {POOL} AS pool FROM {_CHOSEN} JOIN jobs j USING (partition_id, job_id)
 WHERE j.namespace = %(namespace)s AND r.task_kind = 'workflow' AND r.finished_at IS NULL AND r.lease_token IS NULL
+  AND ON_DAYS(r.scheduled_at)
 FOR NO KEY UPDATE OF r SKIP LOCKED
 """
 # Index: workflow_events_pkey. A statement of its own, so that its snapshot is newer than the locks.
 _LAST_EVENTS = f"""
-SELECT job_id, scheduled_at, coalesce((SELECT max(number) FROM workflow_events x WHERE {_OF_RUN}), 0)
+SELECT job_id, scheduled_at, coalesce((SELECT max(number) FROM {_EVENTS}), 0)
 FROM unnest({_KEYS}) AS r (partition_id, job_id, scheduled_at)
 """
 # Index: runs_pkey. Cost: the activities of these workflows. One in a pool without releases stays as it is.
@@ -69,15 +81,15 @@ _LOCK_ACTIVITIES = f"""
 SELECT r.job_id, r.scheduled_at FROM unnest({_KEYS}) AS k (part, job, at), LATERAL (
     SELECT job_id, scheduled_at FROM runs WHERE partition_id = k.part AND job_id = own_job_id(k.part, k.job, k.at)
       AND scheduled_at BETWEEN k.at AND k.at + interval '1 hour' AND task_kind = 'activity' AND finished_at IS NULL
-      AND (release IS NOT NULL OR NOT own ? 'pool')
+      AND (release IS NOT NULL OR NOT own ? 'pool') AND ON_DAYS(scheduled_at)
     ORDER BY scheduled_at FOR NO KEY UPDATE
 ) r
 """
 _ROUTE = f"""
 UPDATE runs r SET release = %(release)s, is_pinned = NULL
-FROM unnest({_KEYS}) AS x (partition_id, job_id, scheduled_at) WHERE {_OF_RUN}
+FROM unnest({_KEYS}) AS x (partition_id, job_id, scheduled_at) WHERE {_OF_RUN} AND ON_DAYS(r.scheduled_at)
 """
-_RECALL = f"WITH live AS MATERIALIZED (SELECT r.* FROM {_CHOSEN}), {SEND_AGAIN}"
+_RECALL = f"WITH live AS MATERIALIZED (SELECT r.* FROM {_CHOSEN} WHERE ON_DAYS(r.scheduled_at)), {SEND_AGAIN}"
 
 
 class Assignment(NamedTuple):
@@ -100,23 +112,39 @@ class Usage(NamedTuple):
 
 async def assign(conn: AsyncConnection[Any], assignments: Sequence[Assignment]) -> None:
     """Store the releases of workflows whose leases are still held."""
-    keys, tokens, releases, pins = zip(*assignments, strict=True)
-    arguments = {"tokens": array(tokens), "releases": text_array(releases), "pins": array(pins)}
-    await conn.execute(_ASSIGN.encode(), key_arguments(keys) | arguments)
+    for group in groups(assignments, lambda assignment: assignment.key):
+        keys, tokens, releases, pins = zip(*group, strict=True)
+        arguments = {"tokens": array(tokens), "releases": text_array(releases), "pins": array(pins)}
+        await conn.execute(Days.of_keys(keys).bind(_ASSIGN).encode(), key_arguments(keys) | arguments)
 
 
 def usage(conn: Connection[Any], releases: Releases) -> list[Usage]:
     """Count the live workflows of a shard by the release that they need."""
+    ((oldest,),) = conn.execute(_OLDEST.encode()).fetchall()
+    if oldest is None:
+        return []
+    totals: dict[tuple[str | None, str, str], tuple[int, str]] = {}
+    rows = scan(conn, lambda days: conn.execute(days.bind(_COUNT).encode()), low=oldest)
+    for release, function, pool, count, example in rows:
+        total, first = totals.get((release, function, pool), (0, example))
+        totals[release, function, pool] = total + count, min(first, example)
     return [
         Usage(name, function, count, example)
-        for release, function, pool, count, example in conn.execute(_COUNT.encode())
+        for (release, function, pool), (count, example) in totals.items()
         if (name := release or releases.guardian(function, pool))
     ]
 
 
-def free_unbegun(conn: Connection[Any], releases: Sequence[str]) -> None:
+def unbegun_days(conn: Connection[Any], releases: Sequence[str]) -> list[Days]:
+    """Return the days for `free_unbegun`, a few for each transaction."""
+    keys = [_key(*row) for row in conn.execute(_UNBEGUN.encode(), {"releases": list(releases)})]
+    return [Days.of_keys(group) for group in groups(keys, lambda key: key)]
+
+
+def free_unbegun(conn: Connection[Any], releases: Sequence[str], days: Days) -> None:
     """Let the workflows that were passed to these releases, and that none has accepted, go to the current one."""
-    _route(conn, [_key(*row) for row in conn.execute(_LOCK_UNBEGUN.encode(), (list(releases),))], None)
+    rows = conn.execute(days.bind(_LOCK_UNBEGUN).encode(), {"releases": list(releases)})
+    _route(conn, [_key(*row) for row in rows], None)
 
 
 def move(
@@ -124,22 +152,25 @@ def move(
 ) -> list[RunKey]:
     """Move workflows and their activities to a release, and return the moved ones.
 
-    `checked` has the last event of each. A workflow with further events, or in a workflow task, is left out.
+    `checked` has the last event of each. A workflow with further events, or in a workflow task, is left out. The
+    transaction locks the days of all, so the caller passes one of their `groups`.
     """
-    idle = named_rows(conn, _LOCK_IDLE, key_arguments(list(checked)) | {"namespace": namespace})
+    days = Days.with_children(checked)
+    idle = named_rows(conn, days.bind(_LOCK_IDLE), key_arguments(list(checked)) | {"namespace": namespace})
     if not (keys := [_key(row.job_id, row.scheduled_at) for row in idle if row.pool in release.pools]):
         return []
-    last_events = conn.execute(_LAST_EVENTS.encode(), key_arguments(keys))
+    last_events = conn.execute(days.bind(_LAST_EVENTS).encode(), key_arguments(keys))
     if moved := [key for job_id, at, number in last_events if checked[key := _key(job_id, at)] == number]:
-        activities = [_key(*row) for row in conn.execute(_LOCK_ACTIVITIES.encode(), key_arguments(moved))]
-        _route(conn, moved + activities, release.name)
+        activities = conn.execute(days.bind(_LOCK_ACTIVITIES).encode(), key_arguments(moved))
+        _route(conn, moved + [_key(*row) for row in activities], release.name)
     return moved
 
 
 def _route(conn: Connection[Any], keys: Sequence[RunKey], release: str | None) -> None:
     if keys:
-        conn.execute(_ROUTE.encode(), key_arguments(keys) | {"release": release})
-        conn.execute(_RECALL.encode(), key_arguments(keys))
+        days = Days.of_keys(keys)
+        conn.execute(days.bind(_ROUTE).encode(), key_arguments(keys) | {"release": release})
+        conn.execute(days.bind(_RECALL).encode(), key_arguments(keys))
         conn.execute(NOTIFY)
 
 

@@ -21,6 +21,7 @@ from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import run_condition
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
@@ -46,23 +47,25 @@ _INTERRUPTED = {
     "error": "it was interrupted when its workflow ended and must not be repeated; it may have taken effect",
 }
 # Index: runs_pkey, run_outputs_pkey. Returns these activities and children of a workflow.
-_RUNS = text("""
+_RUNS = """
 SELECT t.seq, r.* FROM unnest(CAST(:seqs AS int8[])) AS t (seq) CROSS JOIN LATERAL (
     SELECT r.status, r.reason, r.error, r.own -> 'retryPolicy' AS retry_policy, r.started_at,
            coalesce(r.output, o.content) AS output, coalesce(r.output_type, o.content_type) AS output_type
-    FROM runs r LEFT JOIN run_outputs o USING (partition_id, job_id, scheduled_at, attempt)
-    WHERE r.partition_id = :part AND r.job_id = :job
+    FROM runs r LEFT JOIN (SELECT * FROM run_outputs WHERE ON_DAYS(scheduled_at)) o
+         USING (partition_id, job_id, scheduled_at, attempt)
+    WHERE r.partition_id = :part AND r.job_id = :job AND ON_DAYS(r.scheduled_at)
       AND r.scheduled_at = CAST(:scheduled_at AS timestamptz) + t.seq * interval '1 microsecond'
     LIMIT 1
 ) r
-""")
+"""
 # Index: runs_pkey. Returns the positions of the children that exist and have continued these earlier ones.
-_CONTINUING = text("""
+_CONTINUING = """
 SELECT t.n FROM unnest(CAST(:jobs AS uuid[]), CAST(:times AS timestamptz[]), CAST(:earlier AS text[]))
                 WITH ORDINALITY AS t (job_id, scheduled_at, earlier, n)
 WHERE t.earlier = (SELECT r.own #>> '{task,workflow,runId}' FROM runs r
-                   WHERE r.partition_id = :part AND r.job_id = t.job_id AND r.scheduled_at = t.scheduled_at)
-""")
+                   WHERE r.partition_id = :part AND r.job_id = t.job_id AND r.scheduled_at = t.scheduled_at
+                     AND ON_DAYS(r.scheduled_at))
+"""
 
 
 @dataclass(slots=True)
@@ -235,7 +238,8 @@ def _follow_children(conn: Connection, key: RunKey, requests: Iterable[_Request]
         "times": [child.scheduled_at for _, child in continued],
         "earlier": [request.call["runId"] for request, _ in continued],
     }
-    for number in conn.scalars(_CONTINUING, parameters) if continued else ():
+    statement = text(Days.of_keys(child for _, child in continued).bind(_CONTINUING))
+    for number in conn.scalars(statement, parameters) if continued else ():
         request, _ = continued[number - 1]
         request.call["runId"] = request.run_id
 
@@ -312,8 +316,9 @@ def _add_outcomes(
         if ended["seq"] in requests:
             requests[ended["seq"]].call |= outcome_of(ended)
     open_seqs = [seq for seq, entry in requests.items() if seq in failed or not outcome_of(entry.call)]
+    statement = text(Days.with_children([key]).bind(_RUNS))
     rows = {
-        row.seq: row for row in conn.execute(_RUNS, key_parameters(own_run(key, 0)) | {"seqs": open_seqs})
+        row.seq: row for row in conn.execute(statement, key_parameters(own_run(key, 0)) | {"seqs": open_seqs})
     }
     for seq in open_seqs:
         request, row = requests[seq], rows.get(seq)

@@ -21,6 +21,7 @@ from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import jobs, runs, workflow_events, workflow_inbox
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import lookup, repairs, sql
@@ -87,7 +88,8 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
     conn.execute(runs.update().where(run_condition(new)).values(**values, stands_for=stands_for))
     if first_omitted is None:
         repairs.prepare(conn, key, reason)
-        driver(conn).execute(sql.CONTINUE, continuation_arguments([(key, new)]))
+        statement = Days.of_keys([key]).bind(sql.CONTINUE)
+        driver(conn).execute(statement.encode(), continuation_arguments([(key, new)]))
     else:
         repairs.end(conn, key, reason)
         _repeat(conn, key, new, first_omitted)

@@ -12,17 +12,19 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
 from tocsin.store.jobs import records
 from tocsin.store.runs.manual import run_condition
+from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.workflows.messages import key_parameters, lift_time_limit, table_key
 
 # Index: triggers_job, runs_pkey. Only the trigger of a retry has a higher attempt than its run.
-_END_BACKOFFS = text("""
+_END_BACKOFFS = """
 UPDATE triggers t SET fire_at = clock_timestamp()
 WHERE t.partition_id = :part AND t.job_id = :job AND t.kind = 'run' AND t.fire_at > clock_timestamp()
   AND t.attempt = (
     SELECT r.attempt + 1 FROM runs r
-    WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = t.scheduled_at AND r.status = 'scheduled')
-""")
+    WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = t.scheduled_at AND r.status = 'scheduled'
+      AND ON_DAYS(r.scheduled_at))
+"""
 
 
 def retry_now(conn: Connection, key: RunKey) -> None:
@@ -44,7 +46,8 @@ def retry_now(conn: Connection, key: RunKey) -> None:
     if conn.execute(pause).first():
         raise ConflictError(f"workflow {key} is paused", code="workflow_paused", fix="resume it first")
     lift_time_limit(conn)
-    if not conn.execute(_END_BACKOFFS, key_parameters(own_run(key, 0))).rowcount:
+    statement = text(Days.with_children([key]).bind(_END_BACKOFFS))
+    if not conn.execute(statement, key_parameters(own_run(key, 0))).rowcount:
         raise ConflictError(
             f"no activity of workflow {key} waits for its next attempt",
             code="no_backoff",

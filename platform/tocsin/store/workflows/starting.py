@@ -6,29 +6,32 @@ removed with the last of its runs (`store/schema/old_rows`), unless an edit has 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Literal
 
-from sqlalchemy import Connection, exists, func, select, text, update
+from sqlalchemy import Connection, exists, func, literal_column, or_, select, union_all, update
 
 from tocsin.config.queues import queue_name
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.job import JobDocument
-from tocsin.model.status import FINAL, LIVE, Overlap, RunStatus
+from tocsin.model.status import FINAL, Overlap, RunStatus
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import JobRef, workflow_id_locks
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.tables import runs, workflow_jobs
-from tocsin.store.shards.transactions import StaleReadError, database_now
+from tocsin.store.schema.day_ranges import Days, scan
+from tocsin.store.schema.tables import live_runs, runs, workflow_jobs
+from tocsin.store.shards.transactions import StaleReadError, database_now, driver
 from tocsin.workflows.identity import hash_of
 
 IfRunning = Literal["fail", "use", "terminate"]
 IfEnded = Literal["start", "failed", "refuse"]
+_HORIZON_AGE = timedelta(days=3)  # at most, while a node maintains the database
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,32 +147,42 @@ def latest(conn: Connection, ref: JobRef) -> tuple[RunKey, RunStatus] | None:
 
 
 def _current_run(conn: Connection, job: jobs.Job) -> tuple[RunKey, RunStatus] | None:
-    row = conn.execute(
-        select(runs.c.scheduled_at, runs.c.status)
-        .where(*current_run_conditions(job.partition, job.job_id))
-        .order_by(runs.c.scheduled_at.desc())
-        .limit(1)
-    ).first()
+    """Index: runs_pkey, old_live_runs_pkey. Cost: one statement for a live or recent run, more for an older one."""
+
+    def read(days: Days) -> Any:
+        columns = ("scheduled_at", "status")
+        return conn.execute(current_run(job.partition, job.job_id, days, columns, job.created_at))
+
+    row = next(scan(driver(conn), read), None)
     return None if row is None else (key_of(job.job_id, row.scheduled_at), RunStatus(row.status))
 
 
-def current_run_conditions(partition: Any, job_id: Any) -> tuple[Any, ...]:
-    """Return conditions on `runs` under which the newest run is the one that the job's name selects.
+def current_run(
+    partition: Any, job_id: Any, days: Days, columns: Sequence[str], created_at: datetime | None = None
+) -> Any:
+    """Select the run that the job's name selects, provided that the job has no run after `days`.
 
     That is the live run of a started workflow, also an older one that was redriven; otherwise the job's newest run.
+    The job's `created_at` limits the days that are read if the horizon has not been moved.
     """
-    live, marks = runs.alias("live"), workflow_jobs.alias("marks")
+    marks = workflow_jobs.alias("marks")
     is_started = exists().where(
         marks.c.partition_id == partition, marks.c.job_id == job_id, marks.c.sort == "started"
     )
-    live_at = (
-        select(live.c.scheduled_at)
-        .where(live.c.partition_id == partition, live.c.job_id == job_id, live.c.status.in_(sorted(LIVE)))
-        .where(is_started.correlate_except(marks))
-        .order_by(live.c.scheduled_at.desc())
-        .limit(1)
-        .correlate_except(live)
-        .scalar_subquery()
+
+    def newest(table: Any, rank: str) -> Any:
+        return (
+            select(*(table.c[name] for name in columns), literal_column(rank).label("rank"))
+            .where(table.c.partition_id == partition, table.c.job_id == job_id)
+            .order_by(table.c.scheduled_at.desc())
+            .limit(1)
+            .correlate_except(table)
+        )
+
+    live = newest(live_runs, "1").where(is_started.correlate_except(marks))
+    if created_at is not None:
+        at = live_runs.c.scheduled_at
+        live = live.where(or_(at >= created_at - _HORIZON_AGE, at < func.live_horizon()))
+    return (
+        union_all(live, newest(runs, "2").where(days.clause(runs.c.scheduled_at))).order_by("rank").limit(1)
     )
-    until = func.coalesce(live_at, text("'infinity'"))
-    return runs.c.partition_id == partition, runs.c.job_id == job_id, runs.c.scheduled_at <= until

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from tocsin.clock import to_micros
 from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
+from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards import partition_locations
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.async_connections import Connection as WorkerConnection
@@ -34,11 +35,12 @@ OF_STREAM = (
     "s.partition_id = k.partition_id AND s.job_id = k.job_id AND s.scheduled_at = k.scheduled_at"
     f" AND s.attempt = {STREAM_ATTEMPT}"
 )
+_OF_DAYS = f"{OF_STREAM} AND ON_DAYS(s.scheduled_at)"
 # Index: runs_pkey of the scheduled days, in key order.
 _LOCK = f"""
 SELECT r.job_id, r.scheduled_at, r.finished_at IS NULL FROM runs r
 JOIN unnest({_KEYS}) AS k (partition_id, job_id, scheduled_at) USING (partition_id, job_id, scheduled_at)
-WHERE r.scheduled_at BETWEEN %(low)s AND %(high)s
+WHERE ON_DAYS(r.scheduled_at)
 ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
 """
 # Index: run_logs_pkey of the scheduled days.
@@ -46,16 +48,15 @@ _APPEND = f"""
 INSERT INTO run_logs (partition_id, job_id, scheduled_at, attempt, first_line, last_line, lines)
 SELECT partition_id, job_id, scheduled_at, {STREAM_ATTEMPT}, last - count + 1, last, text FROM (
     SELECT k.*, sum(count) OVER (PARTITION BY job_id, scheduled_at ORDER BY n) + coalesce((
-        SELECT last_line FROM run_logs s WHERE {OF_STREAM} ORDER BY first_line DESC LIMIT 1), 0) AS last
+        SELECT last_line FROM run_logs s WHERE {_OF_DAYS} ORDER BY first_line DESC LIMIT 1), 0) AS last
     FROM unnest({_KEYS}, %(counts)s::int4[], %(texts)s::text[], %(repeated)s::bool[])
          WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, count, text, is_repeated, n)
     WHERE NOT is_repeated OR NOT EXISTS (
         SELECT FROM (
-            SELECT lines FROM run_logs s WHERE {OF_STREAM} ORDER BY first_line DESC LIMIT {_SEARCHED_CHUNKS}
+            SELECT lines FROM run_logs s WHERE {_OF_DAYS} ORDER BY first_line DESC LIMIT {_SEARCHED_CHUNKS}
         ) s WHERE s.lines = k.text)
 ) chunks
 """
-_OF_DAYS = f"{OF_STREAM} AND s.scheduled_at BETWEEN %(low)s AND %(high)s"
 # Index: runs_pkey and run_logs_pkey of the scheduled days, jobs_pkey. One statement reads status and items, so the
 # items of a workflow that has ended are complete.
 _READ = f"""
@@ -65,7 +66,7 @@ FROM unnest({_KEYS}, %(afters)s::int4[], %(namespaces)s::text[])
 CROSS JOIN LATERAL (
     SELECT status FROM runs r JOIN jobs j USING (partition_id, job_id)
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
-      AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.task_kind = 'workflow' AND j.namespace = k.namespace
+      AND ON_DAYS(r.scheduled_at) AND r.task_kind = 'workflow' AND j.namespace = k.namespace
       AND NOT EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = k.partition_id AND m.moved_to IS NOT NULL)
     LIMIT 1
 ) r
@@ -147,19 +148,28 @@ def announcement(key: RunKey) -> str:
 
 async def append(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
     """Add chunks to their streams. The caller's transaction holds the locks of the workflows."""
-    arguments = key_arguments([chunk.key for chunk in chunks]) | {
+    keys = [chunk.key for chunk in chunks]
+    arguments = key_arguments(keys) | {
         "counts": array([len(chunk.values) for chunk in chunks]),
         "texts": text_array(chunk.text for chunk in chunks),
         "repeated": array([chunk.is_repeated for chunk in chunks]),
     }
-    await conn.execute(_APPEND.encode(), arguments)
+    await conn.execute(Days.of_keys(keys).bind(_APPEND).encode(), arguments)
 
 
 async def write(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
-    """Add chunks to the streams of live workflows, and wake their readers. Raises ShardUnavailableError."""
+    """Add chunks to the streams of live workflows, and wake their readers. Raises ShardUnavailableError.
+
+    After an error some chunks may be stored, so the next write must mark all as repeated.
+    """
+    for group in groups(chunks, lambda chunk: chunk.key):
+        await _write_group(conn, group)
+
+
+async def _write_group(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
     keys = {chunk.key for chunk in chunks}
     async with transaction(conn):
-        cursor = await conn.execute(_LOCK.encode(), key_arguments(list(keys)))
+        cursor = await conn.execute(Days.of_keys(keys).bind(_LOCK).encode(), key_arguments(list(keys)))
         is_live = {RunKey(job, to_micros(at)): live for job, at, live in await cursor.fetchall()}
         if away := await partition_locations.away_async(
             conn, (key.partition for key in keys - is_live.keys())
@@ -172,7 +182,7 @@ async def write(conn: WorkerConnection, chunks: Sequence[Chunk]) -> None:
 
 def read(conn: Connection, position: Position) -> Page:
     """Return the page after a position. Raises NotFoundError."""
-    (page,) = _pages(conn.exec_driver_sql(_READ, _read_arguments([position])), 1)
+    (page,) = _pages(conn.exec_driver_sql(*_read_query([position])), 1)
     if page is None:
         raise NotFoundError(f"there is no workflow {position.key}")
     return page
@@ -180,13 +190,18 @@ def read(conn: Connection, position: Position) -> Page:
 
 async def read_all(conn: WorkerConnection, positions: Sequence[Position]) -> list[Page | None]:
     """Return the page after each position; None if this shard does not have the workflow."""
-    cursor = await conn.execute(_READ.encode(), _read_arguments(positions))
-    return _pages(await cursor.fetchall(), len(positions))
+    pages: dict[Position, Page | None] = {}
+    for group in groups(positions, lambda position: position.key):
+        statement, arguments = _read_query(group)
+        cursor = await conn.execute(statement.encode(), arguments)
+        pages.update(zip(group, _pages(await cursor.fetchall(), len(group)), strict=True))
+    return [pages[position] for position in positions]
 
 
-def _read_arguments(positions: Sequence[Position]) -> dict[str, Any]:
+def _read_query(positions: Sequence[Position]) -> tuple[str, dict[str, Any]]:
     keys, afters, namespaces = zip(*positions, strict=True)
-    return key_arguments(keys) | {"afters": array(afters), "namespaces": text_array(namespaces)}
+    arguments = key_arguments(keys) | {"afters": array(afters), "namespaces": text_array(namespaces)}
+    return Days.of_keys(keys).bind(_READ), arguments
 
 
 def _pages(rows: Iterable[Any], count: int) -> list[Page | None]:

@@ -20,6 +20,8 @@ from typing import Any, Literal
 from sqlalchemy import Connection, text
 
 from tocsin.ids import RunKey, own_run, parse_run_id
+from tocsin.store.schema.day_ranges import Days, read_in_groups
+from tocsin.store.shards.transactions import driver
 from tocsin.workflows.history import MAX_STORED_NAMES
 
 PARTS = 200  # intervals in the overview
@@ -30,7 +32,7 @@ UNFOLDED = (
 )
 Status = Literal["running", "succeeded", "failed", "cancelled"]
 
-_READ = text(f"""
+_READ = f"""
 WITH history AS NOT MATERIALIZED (
     SELECT * FROM workflow_events
     WHERE partition_id = :partition AND job_id = :job AND scheduled_at = :at AND number > 0
@@ -64,7 +66,8 @@ WITH history AS NOT MATERIALIZED (
     FROM pairs p CROSS JOIN workflow w CROSS JOIN chapter c
     LEFT JOIN LATERAL (
         SELECT status, error, finished_at FROM runs WHERE p.ended_by IS NULL AND partition_id = :partition
-          AND job_id = :own_job AND scheduled_at = CAST(:at AS timestamptz) + p.seq * interval '1 microsecond' LIMIT 1
+          AND job_id = :own_job AND scheduled_at = CAST(:at AS timestamptz) + p.seq * interval '1 microsecond'
+          AND ON_DAYS(scheduled_at) LIMIT 1
     ) r ON true
     CROSS JOIN LATERAL (SELECT CASE
         WHEN r.status IS NOT NULL OR p.ended_by IS NOT NULL THEN NULL
@@ -95,7 +98,7 @@ WITH history AS NOT MATERIALIZED (
     SELECT s.*, request.data -> 'args' AS args, request.data -> 'kwargs' AS kwargs,
            request.data -> 'recordArgs' IS NULL AS record_args,
            s.earlier_run IS NOT NULL OR EXISTS (
-        SELECT FROM runs WHERE partition_id = :partition AND job_id = :own_job
+        SELECT FROM runs WHERE partition_id = :partition AND job_id = :own_job AND ON_DAYS(scheduled_at)
           AND scheduled_at = CAST(:at AS timestamptz) + s.seq * interval '1 microsecond' OFFSET 0) AS has_run
     FROM (
         SELECT * FROM chosen WHERE number > :after AND (
@@ -113,9 +116,9 @@ WITH history AS NOT MATERIALIZED (
 SELECT first, last, (SELECT json_agg(page ORDER BY number) FROM page) AS spans,
        (SELECT json_agg(groups ORDER BY number) FROM groups) AS groups, (SELECT json_agg(parts) FROM parts) AS parts
 FROM axis
-""")
+"""
 # Index: runs_pkey, jobs_pkey, workflow_events_pkey.
-_FINISHED = text("""
+_FINISHED = """
 SELECT k.n, r.own IS NOT NULL OR r.finished_at IS NOT NULL AS is_repeatable, work.*
 FROM unnest(CAST(:partitions AS int2[]), CAST(:jobs AS uuid[]), CAST(:times AS timestamptz[]))
      WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
@@ -126,7 +129,7 @@ JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partit
                bool_or(kind LIKE '%ended' AND data ->> 'error' IS NULL) AS has_succeeded
         FROM workflow_events e
         WHERE e.partition_id = r.partition_id AND e.job_id = r.job_id AND e.scheduled_at = r.scheduled_at
-          AND kind IN ('activity_wanted', 'child_wanted', 'activity_ended', 'child_ended')
+          AND ON_DAYS(e.scheduled_at) AND kind IN ('activity_wanted', 'child_wanted', 'activity_ended', 'child_ended')
         GROUP BY 1
     )
     SELECT (SELECT coalesce(jsonb_object_agg(name, count), '{}') FROM (
@@ -135,8 +138,8 @@ JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partit
            (SELECT jsonb_agg(jsonb_build_array(seq, earlier_run)) FROM spans WHERE is_child AND NOT has_succeeded)
                AS unfinished_children
 ) work
-WHERE r.task_kind = 'workflow' AND j.namespace = :namespace
-""")
+WHERE r.task_kind = 'workflow' AND j.namespace = :namespace AND ON_DAYS(r.scheduled_at)
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,7 +171,7 @@ def read(conn: Connection, key: RunKey, chosen: SpanFilter, *, after: int, limit
         "status": chosen.status, "name": chosen.name, "from": chosen.start, "to": chosen.end, "fold": chosen.fold,
         "after": after, "limit": limit,
     }  # fmt: skip
-    row = conn.execute(_READ, parameters).one()
+    row = conn.execute(text(Days.with_children([key]).bind(_READ)), parameters).one()
     parts = [(0, 0)] * PARTS
     for part in row.parts or ():
         parts[part["part"] - 1] = (part["count"], part["failed"])
@@ -188,21 +191,26 @@ def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> t
 
     A child that has not succeeded counts with its own succeeded work, since a new start repeats that as well.
     """
-    workflow_count, counts = None, Counter[str]()
-    while keys:
+
+    def read_group(group: Sequence[RunKey]) -> list[tuple[RunKey, Any]]:
         parameters = {
             "namespace": namespace,
-            "partitions": [key.partition for key in keys],
-            "jobs": [key.job_id for key in keys],
-            "times": [key.scheduled_at for key in keys],
+            "partitions": [key.partition for key in group],
+            "jobs": [key.job_id for key in group],
+            "times": [key.scheduled_at for key in group],
         }
-        rows = [row for row in conn.execute(_FINISHED, parameters) if row.is_repeatable]
-        workflow_count = workflow_count or len(rows)
-        for row in rows:
+        rows = conn.execute(text(Days.of_keys(group).bind(_FINISHED)), parameters)
+        return [(group[row.n - 1], row) for row in rows if row.is_repeatable]
+
+    workflow_count, counts = None, Counter[str]()
+    while keys:
+        workflows = read_in_groups(driver(conn), keys, lambda key: key, read_group)
+        workflow_count = workflow_count or len(workflows)
+        for _, row in workflows:
             counts.update(row.counts)
         keys = [
-            parse_run_id(earlier_run or "") or own_run(keys[row.n - 1], seq)
-            for row in rows
+            parse_run_id(earlier_run or "") or own_run(key, seq)
+            for key, row in workflows
             for seq, earlier_run in row.unfinished_children or ()
         ]
     return workflow_count or 0, counts

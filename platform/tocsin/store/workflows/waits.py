@@ -24,8 +24,9 @@ from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
-from tocsin.model.status import WORKER_STOPPED, WORKFLOW_PAUSED, Reason, RunStatus
+from tocsin.model.status import Reason, RunStatus
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
+from tocsin.store.schema.day_ranges import Days, read_in_groups
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.arrays import array, key_arguments
@@ -40,7 +41,7 @@ LISTED_RUNS = 200  # newest activities and children that a list reads for each w
 # Workers with different code pass a run on for a moment. An attempt that lasts a minute has probably recovered.
 IS_STUCK_SQL = f"""{WORKFLOW_STATE_SQL} = 'troubled' AND (own IS NULL OR origin = 'workflow') AND CASE
     WHEN reason = 'handed_over'
-        THEN error NOT IN ('{WORKFLOW_PAUSED}', '{WORKER_STOPPED}') AND attempt_started_at < now() - interval '5 s'
+        THEN suspension IS NULL AND error IS NOT NULL AND attempt_started_at < now() - interval '5 s'
     WHEN poll_url IS NOT NULL THEN false WHEN status = 'scheduled' THEN true
     ELSE attempt > {MIN_FAILURES} AND (status <> 'running' OR attempt_started_at > now() - interval '1 min') END"""
 
@@ -61,8 +62,8 @@ def queued_runs_sql(partitions: str, condition: str = "true") -> str:
     With a limit for each partition, the activities of one large workflow do not hide all other runs.
     """
     return f"""SELECT r.* FROM ({partitions}) p (part), LATERAL (
-        SELECT partition_id, job_id, scheduled_at, status, origin, task_kind, tier, own, created_at, release FROM runs
-        WHERE partition_id = p.part AND status = 'queued' AND {condition}
+        SELECT partition_id, job_id, scheduled_at, status, origin, task_kind, tier, own, created_at, release
+        FROM live_runs WHERE partition_id = p.part AND status = 'queued' AND {condition}
         ORDER BY fired_at LIMIT {MAX_QUEUED_RUNS_OF_PARTITION}
     ) r LIMIT {MAX_QUEUED_RUNS}"""
 
@@ -81,7 +82,7 @@ def is_unserved_sql(served: str) -> str:
 _IS_UNSERVED = is_unserved_sql("%(served)s")
 _QUEUED = queued_runs_sql(
     "SELECT DISTINCT unnest(%(partitions)s::int2[])",
-    "scheduled_at BETWEEN %(low)s AND %(high)s + interval '1 hour'",
+    "ON_DAYS(scheduled_at) AND scheduled_at BETWEEN %(low)s AND %(high)s + interval '1 hour'",
 )
 _PROBLEMS = f"""coalesce({IS_STUCK_SQL} OR {_IS_UNSERVED}, false) AS is_stuck,
     CASE WHEN {_IS_UNSERVED} THEN {_POOL} END AS unserved_pool"""
@@ -100,7 +101,8 @@ SELECT k.n, r.status, r.reason, r.error, r.wait_state, r.is_stuck, r.started_at,
        EXISTS (SELECT FROM workflow_inbox x WHERE {_OF_RUN} AND kind = 'pause') AS is_paused
 FROM {_KEYS}, LATERAL (
     SELECT *, {_PROBLEMS} FROM runs
-    WHERE partition_id = k.part AND job_id = k.job AND scheduled_at = k.at AND finished_at IS NULL LIMIT 1) r
+    WHERE partition_id = k.part AND job_id = k.job AND scheduled_at = k.at AND ON_DAYS(scheduled_at)
+      AND finished_at IS NULL LIMIT 1) r
 """
 # Index: runs_pkey, runs_workflows, runs_queued, attempts_pkey, triggers_job. Cost: the newest `window` runs of each
 # workflow, the index entries of all troubled runs, and the oldest queued runs of these partitions. An attempt clears
@@ -109,7 +111,7 @@ _PENDING = f"""
 WITH troubled AS MATERIALIZED (
     SELECT job_id, scheduled_at FROM runs
     WHERE {WORKFLOW_STATE_SQL} = 'troubled' AND job_id IN (SELECT unnest(%(own_jobs)s::uuid[]))
-      AND scheduled_at BETWEEN %(low)s AND %(high)s + interval '1 hour'
+      AND ON_DAYS(scheduled_at)
     UNION ALL
     SELECT job_id, min(scheduled_at) FROM ({_QUEUED}) runs
     WHERE job_id = ANY(%(own_jobs)s::uuid[]) AND own ? 'of' AND {_IS_UNSERVED}
@@ -119,13 +121,14 @@ WITH troubled AS MATERIALIZED (
         SELECT r.*, count(*) OVER () AS total FROM (
             SELECT scheduled_at AS at FROM (
                 SELECT scheduled_at, finished_at FROM runs WHERE partition_id = k.part AND job_id = k.own_job
-                  AND scheduled_at BETWEEN k.at AND k.at + interval '1 hour'
+                  AND scheduled_at BETWEEN k.at AND k.at + interval '1 hour' AND ON_DAYS(scheduled_at)
                 ORDER BY scheduled_at DESC LIMIT %(window)s
             ) newest WHERE finished_at IS NULL
             UNION (SELECT scheduled_at FROM troubled WHERE job_id = k.own_job LIMIT %(window)s)
         ) times, LATERAL (
             SELECT *, {_PROBLEMS} FROM runs
-            WHERE partition_id = k.part AND job_id = k.own_job AND scheduled_at = times.at AND own ? 'of' LIMIT 1
+            WHERE partition_id = k.part AND job_id = k.own_job AND scheduled_at = times.at AND ON_DAYS(scheduled_at)
+              AND own ? 'of' LIMIT 1
         ) r ORDER BY {_WORST_FIRST} LIMIT %(limit)s
     ) r
 )
@@ -137,7 +140,8 @@ SELECT r.n, r.total, r.job_id, r.scheduled_at, r.task_kind, r.status, r.reason, 
        CASE WHEN r.reason = 'handed_over' THEN r.traceback ELSE last.traceback END AS traceback,
        (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS next_attempt_at
 FROM chosen r LEFT JOIN LATERAL (
-    SELECT attempt, error, traceback FROM attempts x WHERE {_OF_RUN} ORDER BY attempt DESC LIMIT 1) last ON true
+    SELECT attempt, error, traceback FROM attempts x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)
+    ORDER BY attempt DESC LIMIT 1) last ON true
 ORDER BY r.n, {_WORST_FIRST}
 """
 
@@ -253,17 +257,18 @@ def of(
     window: int | None = LISTED_RUNS,
 ) -> dict[RunKey, Wait]:
     """Return the state of those workflows that are live, each with `limit` pending runs among its newest `window`."""
-    if not keys:
-        return {}
-    arguments = key_arguments(keys) | {
-        "own_jobs": array([own_run(key, 0).job_id for key in keys]),
-        "served": served,
-        "limit": limit,
-        "window": window,
-    }
-    pending = defaultdict(list)
-    for row in named_rows(driver(conn), _PENDING, arguments):
-        pending[row.n].append(row)
-    return {
-        keys[row.n - 1]: Wait(row, pending[row.n]) for row in named_rows(driver(conn), _WORKFLOWS, arguments)
-    }
+
+    def read(group: Sequence[RunKey]) -> list[tuple[RunKey, Wait]]:
+        arguments = key_arguments(group) | {
+            "own_jobs": array([own_run(key, 0).job_id for key in group]),
+            "served": served,
+            "limit": limit,
+            "window": window,
+        }
+        days, pending = Days.with_children(group), defaultdict(list)
+        for row in named_rows(driver(conn), days.bind(_PENDING), arguments):
+            pending[row.n].append(row)
+        rows = named_rows(driver(conn), days.bind(_WORKFLOWS), arguments)
+        return [(group[row.n - 1], Wait(row, pending[row.n])) for row in rows]
+
+    return dict(read_in_groups(driver(conn), keys, lambda key: key, read))
