@@ -248,7 +248,8 @@ def _count_unsuccessful(
 ) -> list[tuple[str, int, bool]]:
     """Return the numbers of failed and cancelled workflows, and whether each is all."""
     unread = dict.fromkeys(_UNSUCCESSFUL, limit * SCAN_FACTOR)  # runs that may still be read
-    numbers, candidates = dict.fromkeys(_UNSUCCESSFUL, 0), []
+    numbers = dict.fromkeys(_UNSUCCESSFUL, 0)
+    candidates: list[Any] = []
 
     def read(days: Days) -> list[tuple[str, int, int, Sequence[Any]]]:
         states = [state for state, size in unread.items() if size]
@@ -628,7 +629,7 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None, days: Days
         or_(job.c.deleted_at.is_(None), newest.c.status.in_(sorted(LIVE))),
         *_run_clauses(conditions, newest.c.status, labels, newest.c.scheduled_at),
     )
-    statement = (
+    statement: Any = (
         select(
             marks.job_id,
             marks.created_at.label("begun_at"),

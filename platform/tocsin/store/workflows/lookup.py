@@ -225,7 +225,8 @@ def names_of_children(conn: Connection, keys: Sequence[RunKey]) -> dict[RunKey, 
         return [(group[row.n - 1], row) for row in rows]
 
     # One generation at a time: a detached child that was reset may be many days after its parent.
-    paths, roots = {key: (key, "") for key in keys}, {}
+    paths = {key: (key, "") for key in keys}
+    roots: dict[RunKey, Any] = {}
     while ancestors := list({ancestor for ancestor, _ in paths.values()} - roots.keys()):
         rows = dict(read_in_groups(driver(conn), ancestors, lambda key: key, read))
         roots |= {key: row for key, row in rows.items() if row.parent_job is None}
