@@ -126,8 +126,8 @@ def _lines(conn: psycopg.Connection[Any]) -> Iterator[str]:
             yield re.sub(r"::text\b(?!\[)", "", " ".join(definition.split())) + ";"
     yield from ("", *_wrapped("Runs that have not ended; see `store/schema/live_runs.py`."), _VIEW)
     for (definition,) in conn.execute(_FUNCTIONS):
-        definition = re.sub(r"RETURN '[\d-]+ UTC'", "RETURN '<yesterday> UTC'", definition)
-        yield from ("", f"{definition.strip().replace('OR REPLACE FUNCTION public.', 'FUNCTION ')};")
+        function = re.sub(r"RETURN '[\d-]+ UTC'", "RETURN '<yesterday> UTC'", definition)
+        yield from ("", f"{function.strip().replace('OR REPLACE FUNCTION public.', 'FUNCTION ')};")
 
 
 def render(conn: psycopg.Connection[Any]) -> str:

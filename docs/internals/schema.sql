@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0054. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0057. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -60,7 +60,7 @@ CREATE INDEX jobs_filters ON jobs (namespace, paused, task_kind, owner) WHERE de
 CREATE UNIQUE INDEX jobs_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NULL;
 -- For store/runs/backlog.py (_USED).
 CREATE INDEX jobs_newest ON jobs (job_id) WHERE deleted_at IS NULL;
--- For store/notifications/channel_uses.py (_USES); store/notifications/events.py (_TEAMS, _EVENTS).
+-- For store/notifications/channel_uses.py (_USES); store/notifications/events.py (_TEAMS, _OTHER_RECORDS).
 CREATE INDEX jobs_notify ON jobs (namespace, updated_at) WHERE extras ? 'notify' AND deleted_at IS NULL;
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_once ON jobs (updated_at) WHERE (definition -> 'schedule') ? 'at' AND deleted_at IS NULL;
@@ -94,12 +94,12 @@ CREATE TABLE triggers (
     PRIMARY KEY (partition_id, fire_at, job_id, scheduled_at)
 );
 -- For store/access/usage.py (_HAS_ENDED); store/dependencies/sql.py (JOBS); store/edits/job_edits.py (_TRIGGERS,
--- _lock); store/edits/sql.py (LIVE_RUNS); store/edits/stopping.py (_WITHDRAW); store/jobs/listing.py (partial,
--- by_names); store/jobs/records.py (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE);
--- store/run_sql/held_runs.py (RESUME_JOBS); store/runs/backoff.py (_END); store/runs/cancellation.py
--- (lock_run_triggers); store/runs/reading.py (_GET, assembled); store/scheduled_times/calendar.py (_NEXT_BY_JOB);
--- store/service_levels/sql.py (READ); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py
--- (_END_BACKOFFS); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
+-- _lock); store/edits/stopping.py (_WITHDRAW); store/jobs/listing.py (partial, by_names); store/jobs/records.py
+-- (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END);
+-- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
+-- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/edits.py
+-- (LIVE_RUNS, RESUME); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS);
+-- store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.
@@ -122,7 +122,8 @@ CREATE TABLE runs (
     attempt_started_at timestamptz,
     deadline_at timestamptz,  -- end of the attempt's timeout
     finished_at timestamptz,
-    lease_owner text,  -- worker of the attempt; NULL while it awaits a callback
+    -- Worker of the attempt. A callback adds a prefix for 0.3.0; see `transitions/previous_release.py`.
+    lease_owner text,
     lease_token uuid,  -- new for each claim; a result must match it
     lease_expires_at timestamptz,
     http_status smallint,
@@ -156,27 +157,32 @@ CREATE TABLE runs (
     release text,  -- whose workers get this workflow or activity; NULL: any worker of its pool
     is_pinned boolean,  -- a worker of that release has accepted the workflow; NULL: no
     start_key text,  -- hash of the request that has started this workflow; see `workflows/identity`
+    suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
--- For store/workflows/listing.py (_WORKFLOW, page).
+-- For store/workflows/listing.py (_WORKFLOW, _NEWEST_CHILD, page).
 CREATE INDEX runs_children ON runs (created_at, job_id, scheduled_at) WHERE task_kind = 'workflow' AND origin = 'workflow';
 -- For store/schema/kept_runs.py (LATE, _IN_RETENTION).
 CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) > '01:00:00'::interval;
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
--- store/edits/sql.py (LIVE_RUNS); store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED);
--- store/schema/kept_runs.py (_IN_RETENTION); celery_beat/django_state.py (_UNSENT).
+-- store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL);
+-- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
+-- (LIVE_RUNS); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
--- For store/cluster/state.py (_RUNS); store/edits/sql.py (LIVE_RUNS); store/run_sql/overlap_queue.py
--- (RELEASE_OF_JOBS, RELEASE_OF_PARTITIONS); store/runs/cancellation.py (release_next); store/runs/summary.py;
--- store/runs/wait_causes.py (earlier_runs); store/triggers/sql.py (FIRE_IDLE, COUNT_LIVE, REPLACE, DROP_OLDEST).
+-- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
+-- (RELEASE_OF_JOBS); store/runs/cancellation.py (release_next); store/runs/summary.py; store/runs/wait_causes.py
+-- (earlier_runs); store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py
+-- (FIRE_IDLE); store/transitions/edits.py (LIVE_RUNS); store/triggers/sql.py (COUNT_LIVE).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
--- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (_IN_RETENTION).
+-- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
+-- (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED); store/backfills/steps.py (CONTENDED);
--- store/cluster/state.py (_RUNS); store/edits/sql.py (LIVE_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE);
--- store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (_IN_RETENTION);
--- store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS, _stuck_keys);
--- store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
+-- store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/recent.py (_INDEXED);
+-- store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
+-- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_RUNS); store/triggers/partitions.py
+-- (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS, _stuck_keys); store/workflows/waits.py
+-- (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
 -- store/shards/async_connections.py (_SESSION).
@@ -185,13 +191,66 @@ CREATE INDEX runs_recent ON runs USING brin (scheduled_at) WITH (pages_per_range
 CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) = 'succeeded';
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (_RESETTABLE).
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
--- For store/notifications/events.py (_EVENTS).
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
--- For store/workflows/listing.py (page, count, _rows, _indexed_runs, _stuck_keys); store/workflows/live_histories.py
--- (_PAGE); store/workflows/pins.py (_COUNT, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
+-- For store/workflows/listing.py (_NEWEST_CHILD, WorkflowFilter, page, count, _first_of, _stuck_keys);
+-- store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN);
+-- store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
-CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.own ? 'of'::text AND (new.status = ANY (ARRAY['succeeded'::text, 'failed'::text, 'cancelled'::text])) AND old.status <> new.status) EXECUTE FUNCTION own_run_ended();
-CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded'::text, 'failed'::text, 'cancelled'::text])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
+ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;
+ALTER TABLE runs ADD CONSTRAINT runs_status CHECK ( CASE WHEN finished_at IS NULL THEN status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']) ELSE status = ANY (ARRAY['succeeded', 'failed', 'cancelled', 'skipped']) END) NOT VALID;
+ALTER TABLE runs ADD CONSTRAINT runs_suspension CHECK (suspension = ANY (ARRAY['callback', 'pause', 'deployment'])) NOT VALID;
+CREATE TRIGGER copy_delete AFTER DELETE ON runs FOR EACH ROW WHEN (old.finished_at IS NULL AND old.scheduled_at < copy_horizon()) EXECUTE FUNCTION copy_live_run();
+CREATE TRIGGER copy_insert AFTER INSERT ON runs FOR EACH ROW WHEN (new.finished_at IS NULL AND new.scheduled_at < copy_horizon()) EXECUTE FUNCTION copy_live_run();
+CREATE TRIGGER copy_update AFTER UPDATE ON runs FOR EACH ROW WHEN (new.scheduled_at < copy_horizon() AND (old.finished_at IS NULL OR new.finished_at IS NULL)) EXECUTE FUNCTION copy_live_run();
+CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.own ? 'of' AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION own_run_ended();
+CREATE TRIGGER previous_release AFTER UPDATE ON runs FOR EACH ROW WHEN (new.suspension IS DISTINCT FROM CASE WHEN new.status = 'running' AND starts_with(new.lease_owner, 'callback:') THEN 'callback' WHEN new.reason = 'handed_over' AND new.finished_at IS NULL THEN CASE new.error WHEN 'its workflow is paused' THEN 'pause' WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' ELSE NULL END ELSE NULL END) EXECUTE FUNCTION suspension_from_previous_release();
+CREATE TRIGGER run_skipped AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN (new.status = 'skipped' AND (new.reason = 'upstream' OR new.reason = 'replaced' AND new.attempt = 1)) EXECUTE FUNCTION record_skipped_run();
+CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
+
+-- Copies of the live runs of old days, which triggers write; see `store/schema/live_runs.py`.
+CREATE TABLE old_live_runs (
+    partition_id smallint NOT NULL,
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    created_at timestamptz,
+    own jsonb,
+    status text,
+    origin text,
+    attempt integer,
+    job_version integer,
+    tier text,
+    task_kind text,
+    limited boolean,
+    fired_at timestamptz,
+    started_at timestamptz,
+    attempt_started_at timestamptz,
+    finished_at timestamptz,
+    lease_token uuid,
+    lease_expires_at timestamptz,
+    reason text,
+    error text,
+    suspension text,
+    past_attempts integer,
+    poll_url text,
+    rerun_of timestamptz,
+    stands_for timestamptz,
+    account jsonb,
+    labels jsonb,
+    release text,
+    is_pinned boolean,
+    PRIMARY KEY (partition_id, job_id, scheduled_at)
+);
+-- For store/schema/live_runs.py (COLUMNS).
+CREATE INDEX old_live_runs_leased ON old_live_runs (partition_id, lease_expires_at) WHERE status = 'running';
+-- For store/schema/live_runs.py (COLUMNS).
+CREATE INDEX old_live_runs_limited ON old_live_runs (partition_id, job_id) WHERE limited;
+-- These serve the statements that read the view `live_runs`, like the indexes of `runs` with the same suffixes. For
+-- store/schema/live_runs.py (COLUMNS).
+CREATE INDEX old_live_runs_queued ON old_live_runs (partition_id, fired_at) WHERE status = 'queued';
+-- For store/schema/live_runs.py (COLUMNS); store/workflows/pins.py (_COUNT).
+CREATE INDEX old_live_runs_times ON old_live_runs (scheduled_at, job_id);
+-- For store/schema/live_runs.py (COLUMNS); store/workflows/live_histories.py (_PAGE).
+CREATE INDEX old_live_runs_workflows ON old_live_runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 
 -- Attempts before the last one, which is in the row of the run.
 CREATE TABLE attempts (
@@ -290,7 +349,7 @@ CREATE TABLE gaps (
     spec_id bigint,  -- the schedule that named these times; NULL in gaps of older releases
     PRIMARY KEY (partition_id, job_id, first_at)
 );
--- For store/notifications/events.py (_EVENTS).
+-- For store/notifications/events.py (_OTHER_RECORDS).
 CREATE INDEX gaps_created ON gaps (created_at);
 -- For store/scheduled_times/calendar.py (_missed); store/schema/old_rows.py (RULES).
 CREATE INDEX gaps_last ON gaps (last_at);
@@ -305,9 +364,10 @@ CREATE TABLE checks (
     within_us bigint NOT NULL,
     checked_to timestamptz NOT NULL,  -- the last scheduled time that was judged
     check_at timestamptz NOT NULL,
+    searched_to timestamptz,  -- no run up to this time is left to judge; NULL: `checked_to`
     PRIMARY KEY (partition_id, job_id, level)
 );
--- For store/service_levels/sql.py (DUE, READ).
+-- For store/service_levels/sql.py (DUE, LOCK).
 CREATE INDEX checks_due ON checks (check_at);
 
 -- Scheduled times that missed a service level.
@@ -325,10 +385,10 @@ CREATE TABLE breaches (
     look_at timestamptz,  -- when to look for that again; NULL: no more
     PRIMARY KEY (partition_id, job_id, scheduled_at, level)
 );
--- For store/notifications/events.py (_EVENTS); store/schema/old_rows.py (RULES); store/service_levels/reading.py
--- (newest_breaches).
+-- For store/notifications/events.py (_OTHER_RECORDS); store/schema/old_rows.py (RULES);
+-- store/service_levels/reading.py (newest_breaches).
 CREATE INDEX breaches_newest ON breaches (created_at, job_id, scheduled_at, level);
--- For store/service_levels/sql.py (DUE, MAY_RECOVER, RECOVER).
+-- For store/service_levels/sql.py (DUE, LOCK_BREACHES).
 CREATE INDEX breaches_open ON breaches (look_at) WHERE look_at IS NOT NULL;
 
 -- Daily counts of scheduled times by the verdict on their service level.
@@ -533,8 +593,19 @@ CREATE TABLE dead_runs (
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 -- For store/dead_letters/dead_runs.py (page); store/jobs/search.py (_of_state); store/notifications/events.py
--- (_EVENTS); store/runs/summary.py; store/schema/days.py (_FORGET_FAILURES); store/schema/old_rows.py (RULES).
+-- (_RUN_RECORDS); store/runs/summary.py; store/schema/days.py (_FORGET_FAILURES); store/schema/old_rows.py (RULES).
 CREATE INDEX dead_runs_newest ON dead_runs (failed_at);
+
+-- Skipped runs that notifications report, which a trigger writes.
+CREATE TABLE skipped_runs (
+    partition_id smallint NOT NULL,
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    skipped_at timestamptz NOT NULL,
+    PRIMARY KEY (partition_id, job_id, scheduled_at)
+);
+-- For store/notifications/events.py (_RUN_RECORDS).
+CREATE INDEX skipped_runs_newest ON skipped_runs (skipped_at);
 
 -- Messages that no worker could read (first shard only).
 CREATE TABLE dead_messages (
@@ -785,9 +856,38 @@ CREATE TABLE notice_cursors (
     PRIMARY KEY (partition_id, namespace, shard)
 );
 
+-- Runs that have not ended; see `store/schema/live_runs.py`.
+CREATE VIEW live_runs AS
+SELECT <the columns of old_live_runs> FROM runs WHERE scheduled_at >= live_horizon() AND finished_at IS NULL
+UNION ALL SELECT * FROM old_live_runs WHERE scheduled_at < live_horizon();
+
+CREATE FUNCTION copy_horizon()
+ RETURNS timestamp with time zone
+ LANGUAGE plpgsql
+ IMMUTABLE PARALLEL SAFE
+AS $function$ BEGIN RETURN '<yesterday> UTC'; END $function$;
+
+CREATE FUNCTION copy_live_run()
+ RETURNS trigger
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    IF TG_OP = 'DELETE' OR NEW.finished_at IS NOT NULL THEN
+        DELETE FROM old_live_runs WHERE partition_id = OLD.partition_id AND job_id = OLD.job_id AND scheduled_at = OLD.scheduled_at;
+    ELSIF TG_OP = 'INSERT' OR OLD.finished_at IS NOT NULL THEN
+        INSERT INTO old_live_runs (partition_id, job_id, scheduled_at, created_at, own, status, origin, attempt, job_version, tier, task_kind, limited, fired_at, started_at, attempt_started_at, finished_at, lease_token, lease_expires_at, reason, error, suspension, past_attempts, poll_url, rerun_of, stands_for, account, labels, release, is_pinned)
+        SELECT partition_id, job_id, scheduled_at, created_at, own, status, origin, attempt, job_version, tier, task_kind, limited, fired_at, started_at, attempt_started_at, finished_at, lease_token, lease_expires_at, reason, error, suspension, past_attempts, poll_url, rerun_of, stands_for, account, labels, release, is_pinned FROM (SELECT NEW.*) run ON CONFLICT DO NOTHING;
+    ELSE
+        UPDATE old_live_runs SET status = NEW.status, origin = NEW.origin, attempt = NEW.attempt, job_version = NEW.job_version, tier = NEW.tier, task_kind = NEW.task_kind, limited = NEW.limited, fired_at = NEW.fired_at, started_at = NEW.started_at, attempt_started_at = NEW.attempt_started_at, finished_at = NEW.finished_at, lease_token = NEW.lease_token, lease_expires_at = NEW.lease_expires_at, reason = NEW.reason, error = NEW.error, suspension = NEW.suspension, past_attempts = NEW.past_attempts, poll_url = NEW.poll_url, rerun_of = NEW.rerun_of, stands_for = NEW.stands_for, account = NEW.account, labels = NEW.labels, release = NEW.release, is_pinned = NEW.is_pinned
+        WHERE partition_id = OLD.partition_id AND job_id = OLD.job_id AND scheduled_at = OLD.scheduled_at;
+    END IF;
+    RETURN NULL;
+END $function$;
+
 CREATE FUNCTION drop_own_runs(part smallint, own_job uuid, low timestamp with time zone, high timestamp with time zone, not_begun boolean, why text)
  RETURNS void
  LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_custom_plan'
 AS $function$
     DECLARE times timestamptz[];
     BEGIN
@@ -803,6 +903,7 @@ AS $function$
 CREATE FUNCTION drop_runs(part smallint, own_job uuid, times timestamp with time zone[], not_begun boolean, why text)
  RETURNS void
  LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_custom_plan'
 AS $function$
     DECLARE low timestamptz; high timestamptz;
     BEGIN
@@ -823,9 +924,9 @@ AS $function$
         UPDATE runs SET cancel_requested = true, status = 'cancelled', finished_at = clock_timestamp(),
             error = CASE WHEN not_begun THEN 'no worker of its pool started it in time' ELSE why END,
             reason = CASE WHEN not_begun THEN 'schedule_to_start' ELSE 'cancelled' END,
-            lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, sent_secrets = NULL
+            lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, sent_secrets = NULL, suspension = NULL
         WHERE partition_id = part AND job_id = own_job AND (scheduled_at IN (SELECT unnest(times))) IS TRUE AND scheduled_at BETWEEN low AND high
-              AND (status IN ('scheduled', 'queued', 'running')) IS TRUE AND (NOT not_begun OR started_at IS NULL) AND (status <> 'running' OR starts_with(lease_owner, 'callback:'));
+              AND (status IN ('scheduled', 'queued', 'running')) IS TRUE AND (NOT not_begun OR started_at IS NULL) AND (status <> 'running' OR suspension = 'callback');
         UPDATE runs SET cancel_requested = true WHERE partition_id = part AND job_id = own_job AND (scheduled_at IN (SELECT unnest(times))) IS TRUE AND scheduled_at BETWEEN low AND high
               AND (status IN ('scheduled', 'queued', 'running')) IS TRUE AND (NOT not_begun OR started_at IS NULL);
         PERFORM pg_notify('tocsin_cancel', 'run_' || replace(own_job::text, '-', '')
@@ -848,6 +949,12 @@ AS $function$
         )::bigint * interval '1 microsecond'
     $function$;
 
+CREATE FUNCTION live_horizon()
+ RETURNS timestamp with time zone
+ LANGUAGE plpgsql
+ IMMUTABLE PARALLEL SAFE
+AS $function$ BEGIN RETURN '<yesterday> UTC'; END $function$;
+
 CREATE FUNCTION own_job_id(part smallint, job uuid, nominal timestamp with time zone)
  RETURNS uuid
  LANGUAGE sql
@@ -861,6 +968,7 @@ AS $function$
 CREATE FUNCTION own_run_ended()
  RETURNS trigger
  LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_custom_plan'
 AS $function$
 BEGIN
     IF NEW.own ? 'recordArgs' THEN
@@ -872,6 +980,16 @@ BEGIN
     END IF;
     PERFORM tell_workflow(NEW.partition_id, (NEW.own #>> '{of,job}')::uuid, (NEW.own #>> '{of,at}')::timestamptz,
         CASE NEW.task_kind WHEN 'workflow' THEN 'child_ended' ELSE 'activity_ended' END, NEW.own ->> 'seq', NULL);
+    RETURN NULL;
+END $function$;
+
+CREATE FUNCTION record_skipped_run()
+ RETURNS trigger
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    INSERT INTO skipped_runs VALUES (NEW.partition_id, NEW.job_id, NEW.scheduled_at, NEW.finished_at)
+    ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET skipped_at = excluded.skipped_at;
     RETURN NULL;
 END $function$;
 
@@ -900,18 +1018,37 @@ AS $function$
 CREATE FUNCTION release_paused_runs(part smallint, own_job uuid)
  RETURNS void
  LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_custom_plan'
 AS $function$
+    DECLARE low timestamptz; high timestamptz;
     BEGIN
+        SELECT min(scheduled_at), max(scheduled_at) INTO low, high FROM triggers
+        WHERE partition_id = part AND job_id = own_job;
         UPDATE triggers t SET fire_at = clock_timestamp()
         WHERE t.partition_id = part AND t.job_id = own_job AND t.fire_at > clock_timestamp() AND (
-            SELECT r.error FROM runs r WHERE r.partition_id = part AND r.job_id = own_job
-            AND r.scheduled_at = t.scheduled_at) = 'its workflow is paused';
+            SELECT r.suspension FROM runs r WHERE r.partition_id = part AND r.job_id = own_job
+            AND r.scheduled_at = t.scheduled_at AND r.scheduled_at BETWEEN low AND high) = 'pause';
         PERFORM pg_notify('tocsin', part::text);
     END $function$;
+
+CREATE FUNCTION suspension_from_previous_release()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_custom_plan'
+AS $function$
+BEGIN
+    UPDATE runs SET suspension = CASE WHEN status = 'running' AND starts_with(lease_owner, 'callback:') THEN 'callback'
+    WHEN reason = 'handed_over' AND finished_at IS NULL THEN CASE error
+        WHEN 'its workflow is paused' THEN 'pause'
+        WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' END END
+    WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND scheduled_at = NEW.scheduled_at;
+    RETURN NULL;
+END $function$;
 
 CREATE FUNCTION tell_workflow(part smallint, job uuid, nominal timestamp with time zone, what text, number text, about jsonb)
  RETURNS boolean
  LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_custom_plan'
 AS $function$
     DECLARE run record;
     BEGIN

@@ -7,7 +7,7 @@ import re
 
 from tests.guards.sources import PACKAGES, all_modules, shown
 from tocsin.model.celery_task import MISSED_IN_OUTAGE, NOT_SENT
-from tocsin.model.status import WORKFLOW_PAUSED
+from tocsin.store.transitions import previous_release
 
 _SENTENCE = re.compile(r"[A-Za-z]+ [A-Za-z]")
 # Errors of other programs that have no code of their own, and a command.
@@ -46,7 +46,11 @@ def test_guard_detects_a_sentence() -> None:
 
 def test_sentences_that_identify_stored_rows_are_unchanged() -> None:
     """Released versions have written them without a code, and still write them during an upgrade."""
-    assert (WORKFLOW_PAUSED, NOT_SENT) == ("its workflow is paused", "not sent: ")
+    assert previous_release.ERRORS == {
+        "pause": "its workflow is paused",
+        "deployment": "the worker was stopped; another one resumes the attempt",
+    }
+    assert NOT_SENT == "not sent: "
     assert (
         MISSED_IN_OUTAGE
         == "the broker took no messages for longer than catchUp.windowSec; a newer time is sent instead"

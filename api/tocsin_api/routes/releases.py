@@ -18,8 +18,8 @@ from tocsin.model.duration import Document, Whole
 from tocsin.model.release import REFRESH_SECONDS, Release, Releases
 from tocsin.model.responses import Out
 from tocsin.store.cluster import releases
-from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards import Shard, transactions
+from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import live_histories, pins

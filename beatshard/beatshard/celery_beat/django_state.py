@@ -17,8 +17,8 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of
 from tocsin.model.celery_task import NOT_SENT, ROW_JOB
 from tocsin.store.jobs.past_runs import newest_runs
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.shards import ShardMap
+from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import driver
 

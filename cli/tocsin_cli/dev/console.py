@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 
 from tocsin.embedded import EmbeddedPostgres
-from tocsin.store.schema.day_ranges import scan
+from tocsin.store.shards.day_ranges import scan
 from tocsin_cli.dev.samples import CANARY
 
 _LEVEL = re.compile(r"\b(DEBUG|INFO|WARNING|ERROR|CRITICAL)\b")

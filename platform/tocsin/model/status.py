@@ -155,11 +155,5 @@ SERVER_FIELDS = frozenset(
 )
 
 
-# Error of an activity or child that waits, without its permit, until its workflow is resumed.
-WORKFLOW_PAUSED = "its workflow is paused"
-# Error of an activity that a deployment has interrupted.
-WORKER_STOPPED = "the worker was stopped; another one resumes the attempt"
-
-
 # End of the error of a run whose Celery task or accepted HTTP call outlives its timeout or cancellation.
 NOT_STOPPED = "the work was not stopped and may still be running"

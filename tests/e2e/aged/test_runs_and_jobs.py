@@ -13,7 +13,7 @@ from beatshard.celery_beat import django_state
 from tests.support.api import Api
 from tocsin.ids import parse_job_id, parse_run_id
 from tocsin.store.runs import backlog, reading
-from tocsin.store.schema.day_ranges import MAX_DAYS
+from tocsin.store.shards.day_ranges import MAX_DAYS
 
 pytestmark = pytest.mark.slow
 

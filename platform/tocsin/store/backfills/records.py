@@ -22,9 +22,9 @@ from tocsin.model.status import GapReason
 from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import key_of, run_condition
-from tocsin.store.schema.day_ranges import groups
 from tocsin.store.schema.tables import backfills, gaps, jobs, runs
 from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.workflows import messages
 
 _MICROSECOND = timedelta(microseconds=1)

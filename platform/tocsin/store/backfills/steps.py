@@ -25,14 +25,15 @@ from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
-from tocsin.store.dependencies.sql import PUT_UPSTREAMS
 from tocsin.store.run_sql.related_runs import key_at, stand_ins, states_of, with_newest_repairs
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
-from tocsin.store.schema.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import creation, repeats
+from tocsin.store.transitions.upstream import PUT_UPSTREAMS
 from tocsin.store.triggers.partitions import Owned, fenced
 from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
 
@@ -97,18 +98,6 @@ SELECT EXISTS (
 )
 """
 
-CREATE = """
-WITH run AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      stands_for, created_at)
-    SELECT %(partition)s, %(job)s, k.at, 'scheduled', 'backfill', 0, %(version)s, 'batch', %(kind)s,
-           k.stands_for, %(now)s
-    FROM unnest(%(times)s::timestamptz[], %(old)s::timestamptz[]) AS k (at, stands_for)
-    RETURNING scheduled_at
-)
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT %(partition)s, %(now)s, %(job)s, scheduled_at, 'run', %(version)s, 1, false FROM run
-"""
 
 # Index: backfills_pkey.
 MOVE = """
@@ -312,7 +301,7 @@ def _start(
             "scheduled_times": list(repeat),
         }
         conn.execute(run_sql.FORGET_DEAD, keys)
-        conn.execute(Days.of(repeat).bind(run_sql.REPEAT), keys)
+        conn.execute(Days.of(repeat).bind(repeats.REPEAT), keys)
     backfill.live += started
     progress.started = len(started)
     return list(zip(started, [*create, *repeat.values()], strict=True))
@@ -370,7 +359,7 @@ def _create(
     keys = [now + place * _MICROSECOND if at < oldest else at for place, at in enumerate(times)]
     days.ensure(conn, {days.day_of(at) for at in keys})
     conn.execute(
-        CREATE,
+        creation.START_BACKFILLED,
         {
             "partition": partition, "job": job_id, "version": job.version, "kind": job.task_kind, "now": now,
             "times": keys, "old": [at if at < oldest else None for at in times],

@@ -32,11 +32,12 @@ from tocsin.store.runs import sql
 from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import repeats
 from tocsin.store.workflows import resets
 
 BATCH = 500  # runs of one transaction
@@ -288,7 +289,7 @@ def _forget(conn: Connection, keys: Sequence[RunKey]) -> list[RunKey]:
 def _redrive(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> int:
     arguments = _arguments(keys)
     driver(conn).execute(sql.SHARE_JOBS, arguments)
-    count = driver(conn).execute(Days.of_keys(keys).bind(sql.REDRIVE), arguments).rowcount
+    count = driver(conn).execute(Days.of_keys(keys).bind(repeats.REDRIVE), arguments).rowcount
     states.refresh(driver(conn), shards, keys)
     driver(conn).execute(NOTIFY)
     return count

@@ -20,8 +20,8 @@ from tocsin.model.upstream import Obstacle, Period, last_time
 from tocsin.store.dependencies import sql
 from tocsin.store.run_sql import related_runs
 from tocsin.store.run_sql.related_runs import key_at
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, scan
 
 _MICROSECOND = timedelta(microseconds=1)
 _FAILURES = ("failed", "cancelled")

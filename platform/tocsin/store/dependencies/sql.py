@@ -1,9 +1,7 @@
 """Statements of dependencies: first those of the runs that wait, then those that read an upstream job."""
 
 from tocsin.model.upstream import MAX_OUTPUT
-from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.accounts import HAS_OWN_TIME, IS_FIRED
-from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 from tocsin.store.run_sql.related_runs import OF_KEYS
 
 _WAIT = """partition_id AS partition, job_id, scheduled_at, namespace, since, names, any_outcome, give_up_at,
@@ -20,32 +18,6 @@ OF_RUN = f"SELECT {_WAIT} FROM upstream_waits WHERE partition_id = %s AND job_id
 # Index: jobs_pkey. The lock orders the end of a wait and a pause or resume.
 IS_PAUSED = "SELECT FROM (SELECT paused FROM jobs WHERE partition_id = %s AND job_id = %s OFFSET 0 FOR SHARE) j WHERE paused"
 
-# Index: upstream_waits_pkey, runs_pkey of the day. If `after` was edited since the row was read, the next round decides.
-_END = """
-WITH wait AS (
-    DELETE FROM upstream_waits
-    WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s
-      AND names = %(names)s AND any_outcome = %(any_outcome)s AND give_up_at = %(give_up_at)s RETURNING look_at
-), run AS (
-    UPDATE runs r SET upstreams = %(upstreams)s, account = {account}, {changes}
-    WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s AND ON_DAYS(scheduled_at)
-      AND status = 'scheduled' AND reason = 'upstream' AND EXISTS (SELECT FROM wait)
-    RETURNING partition_id, job_id, scheduled_at, job_version, limited
-)
-"""
-# The upstream jobs held the run until they ended, and at least until its last pause was over. The rest is the node's delay.
-_READY_AT = "least(%(now)s, greatest((SELECT look_at FROM wait), %(ended_at)s::timestamptz, r.created_at))"
-_RELEASED = accounts.appended(f"{accounts.wait('upstream', _READY_AT)} || {accounts.wait('node', '%(now)s')}")
-_GIVEN_UP = accounts.appended(accounts.wait("upstream", "%(now)s"))
-_HOLD_IF_PAUSED = "reason = CASE WHEN %(is_paused)s THEN 'job_paused' END"
-RELEASE = f"""{_END.format(account=_RELEASED, changes=_HOLD_IF_PAUSED)}
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT partition_id, CASE WHEN %(is_paused)s THEN {HELD_UNTIL_SQL} ELSE %(now)s END, job_id, scheduled_at, 'run',
-       job_version, 1, limited FROM run RETURNING 1
-"""
-GIVE_UP = f"""{_END.format(account=_GIVEN_UP, changes="status = 'skipped', error = %(error)s, finished_at = %(now)s")}
-SELECT 1 FROM run
-"""
 
 # Index: upstream_waits_pkey. A run that needs a repair pauses for a tenth of its age. Rows that an edit has locked are left out.
 POSTPONE = """
@@ -63,21 +35,6 @@ WHERE w.partition_id = f.partition_id AND w.job_id = f.job_id AND w.scheduled_at
 WAITING_TIMES = (
     "SELECT scheduled_at FROM upstream_waits WHERE partition_id = %(partition)s AND job_id = %(job)s"
 )
-# Index: upstream_waits_pkey, runs_pkey. Locks in the order of the scheduled times, like `waits.settle`.
-CHANGE = """
-WITH waiting AS MATERIALIZED (
-    SELECT w.scheduled_at, r.created_at FROM upstream_waits w JOIN runs r USING (partition_id, job_id, scheduled_at)
-    WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s AND ON_DAYS(r.scheduled_at)
-    ORDER BY w.scheduled_at FOR UPDATE OF w
-), changed AS (
-    UPDATE upstream_waits w
-    SET names = %(names)s, any_outcome = %(any_outcome)s, give_up_at = k.created_at + %(wait)s, look_at = clock_timestamp()
-    FROM waiting k WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s AND w.scheduled_at = k.scheduled_at
-)
-UPDATE runs r SET upstreams = %(upstreams)s FROM waiting k
-WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = k.scheduled_at AND r.reason = 'upstream'
-  AND ON_DAYS(r.scheduled_at)
-"""
 
 _NAMED = """SELECT partition_id, job_id, name, task_kind, spec_id, paused, created_at, updated_at, deleted_at FROM jobs
      WHERE partition_id = %(partition)s AND namespace = %(namespace)s AND name = %(name)s"""
@@ -188,8 +145,4 @@ FORGET_FAILURE = "DELETE FROM old_failures WHERE partition_id = %s AND job_id = 
 WITHOUT_OUTPUT = f"""
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.upstreams, j.namespace {OF_KEYS}
 JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id WHERE r.upstreams @? '$[*].period'
-"""
-
-PUT_UPSTREAMS = """
-UPDATE runs SET upstreams = %s WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND ON_DAYS(scheduled_at)
 """

@@ -24,9 +24,10 @@ from tocsin.model.job import After
 from tocsin.model.upstream import Absence, Period, UpstreamState
 from tocsin.store.dependencies import records, sql
 from tocsin.store.run_sql.related_runs import read_runs
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, scan
+from tocsin.store.transitions import upstream
 from tocsin.store.triggers.plans import SpecReader
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -70,7 +71,7 @@ def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
             document.clear()
             document.update(present)
     for row in rows:
-        statement = Days.of([row.scheduled_at]).bind(sql.PUT_UPSTREAMS)
+        statement = Days.of([row.scheduled_at]).bind(upstream.PUT_UPSTREAMS)
         conn.execute(statement, (Jsonb(row.upstreams), row.partition_id, row.job_id, row.scheduled_at))
 
 

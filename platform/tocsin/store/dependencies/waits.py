@@ -22,9 +22,10 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import After
 from tocsin.model.upstream import Period, UpstreamState
 from tocsin.store.dependencies import sql
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import upstream
 from tocsin.store.triggers.overlap_firing import pending_upstreams
 from tocsin.store.triggers.partitions import fenced
 
@@ -94,7 +95,7 @@ def settle(
             missing = wait.missing(states).values()
             row = _ending(wait, states, args["now"])
             row |= {"is_paused": is_paused, "error": f"waited too long: {'; '.join(missing)}"}
-            statement = Days.of([wait.scheduled_at]).bind(sql.GIVE_UP if missing else sql.RELEASE)
+            statement = Days.of([wait.scheduled_at]).bind(upstream.GIVE_UP if missing else upstream.RELEASE)
             result.changed += conn.execute(statement, row).rowcount
         if result.changed:
             conn.execute(NOTIFY)
@@ -109,7 +110,7 @@ def lock_job(conn: Connection, wait: Wait) -> bool:
 def cut_short(conn: Connection, wait: Wait, states: Sequence[UpstreamState], now: datetime) -> bool:
     """Start a run with what its upstream jobs have so far; return False if the wait has changed or ended."""
     row = _ending(wait, states, now) | {"is_paused": False, "ended_at": now}
-    return conn.execute(Days.of([wait.scheduled_at]).bind(sql.RELEASE), row).rowcount == 1
+    return conn.execute(Days.of([wait.scheduled_at]).bind(upstream.RELEASE), row).rowcount == 1
 
 
 def _ending(wait: Wait, states: Sequence[UpstreamState], now: datetime) -> dict[str, Any]:
@@ -140,4 +141,4 @@ def change(conn: Connection, job_id: UUID, after: After | None) -> None:
         "wait": timedelta(seconds=after.wait_sec if after else 0),
     }  # fmt: skip
     if times := [at for (at,) in conn.execute(sql.WAITING_TIMES, row)]:
-        conn.execute(Days.of(times).bind(sql.CHANGE), row)
+        conn.execute(Days.of(times).bind(upstream.CHANGE), row)

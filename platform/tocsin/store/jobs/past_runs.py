@@ -14,10 +14,10 @@ from sqlalchemy import Connection, select, text
 
 from tocsin.ids import partition_of
 from tocsin.model.status import RunStatus
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.schema.tables import runs
 from tocsin.store.shards import Shard, ShardMap, transactions
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.shards.transactions import database_now, driver
 
 # Index: runs_pkey of each day, backwards. Cost: one probe per job and day, back to the oldest of the runs.

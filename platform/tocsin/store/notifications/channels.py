@@ -11,29 +11,15 @@ from psycopg import Connection
 
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice import Quiet
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, scan
+from tocsin.store.transitions import creation
 
 # Index: jobs_name.
 _CHANNEL = """
 SELECT job_id, paused, definition #> '{task,notice,quiet}' AS quiet,
        definition #>> '{task,notice,webhook}' IS NOT NULL AS is_webhook
 FROM jobs WHERE partition_id = %s AND namespace = %s AND name = %s AND deleted_at IS NULL AND task_kind = 'notice'
-"""
-# As `store/runs/manual` does; older clients know no other origin for such a run. Index: jobs_pkey, runs_pkey.
-_START = """
-WITH job AS (
-    SELECT * FROM jobs WHERE partition_id = %(partition)s AND job_id = %(job)s AND deleted_at IS NULL FOR SHARE
-), run AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      limited, is_notification)
-    SELECT partition_id, job_id, %(at)s, 'scheduled', 'manual', 0, version, tier, task_kind, overlap <> 'allow', true
-    FROM job
-    ON CONFLICT DO NOTHING
-    RETURNING *
-)
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, 1, limited FROM run
 """
 _OF_RUN = "partition_id = %s AND job_id = %s AND scheduled_at = %s AND ON_DAYS(scheduled_at)"
 # Index: runs_pkey.
@@ -78,7 +64,9 @@ def get(conn: Connection, namespace: str, name: str) -> Channel | None:
 
 def start_run(conn: Connection, channel: Channel, at: datetime) -> None:
     """Start the channel's run for this time, unless it exists."""
-    conn.execute(_START, {"partition": channel.partition, "job": channel.job_id, "at": at})
+    conn.execute(
+        creation.START_NOTIFICATION, {"partition": channel.partition, "job": channel.job_id, "at": at}
+    )
     conn.execute("SELECT pg_notify('tocsin', %s)", (str(channel.partition),))
 
 

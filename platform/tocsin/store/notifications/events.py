@@ -16,8 +16,8 @@ from psycopg import Connection
 
 from tocsin.store.run_sql.related_runs import key_at, of_backfills
 from tocsin.store.run_sql.targets import TARGET_SQL
-from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, groups
 
 # An event is read after this time, when transactions with earlier events have committed.
 LAG = timedelta(seconds=3)

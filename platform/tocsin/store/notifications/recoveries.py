@@ -14,9 +14,9 @@ from psycopg import Connection
 from tocsin.ids import RunKey
 from tocsin.store.notifications.events import AffectedJob
 from tocsin.store.run_sql.related_runs import key_at, newest_repairs, of_backfills, states_of
-from tocsin.store.schema.day_ranges import Days, groups, scan
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, groups, scan
 
 # Index: jobs_pkey.
 _JOBS = """

@@ -19,9 +19,9 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import COLUMNS
 from tocsin.store.run_sql.accounts import SUCCEEDED_AT
-from tocsin.store.schema.day_ranges import Days, groups, scan
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, groups, scan
 
 _MAX_KEPT_DAYS = 4  # that a read by keys leaves locked
 _OF_RUN = "(e.partition_id, e.job_id, e.scheduled_at) = (r.partition_id, r.job_id, r.scheduled_at)"

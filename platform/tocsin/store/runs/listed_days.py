@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection, func, select
 
-from tocsin.store.schema.day_ranges import MAX_DAYS, Days
+from tocsin.store.shards.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards.transactions import driver
 
 T = TypeVar("T")

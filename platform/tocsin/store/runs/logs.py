@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tocsin.ids import RunKey
-from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards.async_connections import Connection as WorkerConnection
+from tocsin.store.shards.day_ranges import Days, groups
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

@@ -33,11 +33,11 @@ from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.runs.output import Output
-from tocsin.store.schema.day_ranges import Days, groups, read_in_groups, scan
 from tocsin.store.schema.tables import Instant, attempts, dead_runs, jobs, old_live_runs, runs, triggers
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, groups, read_in_groups, scan
 from tocsin.store.shards.transactions import database_now, driver
 
 T = TypeVar("T")

@@ -37,10 +37,10 @@ from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.jobs.listing import JobFilter, deleted_ids, search_conditions
 from tocsin.store.runs import reading
 from tocsin.store.runs.reading import Run, RunFilter
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import PENDING_SQL, SUCCEEDED_SQL, UNUSUAL_SQL, jobs, runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.session import settings_sql
 

@@ -36,10 +36,10 @@ from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.recent import Columns, same_key
-from tocsin.store.schema.day_ranges import Days, read_in_groups
 from tocsin.store.schema.tables import dead_runs, gate_queue, jobs, live_runs, runs, upstream_waits
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import key_arguments
+from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import driver
 

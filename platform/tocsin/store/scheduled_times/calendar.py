@@ -22,10 +22,10 @@ from tocsin.model.status import PLANNED_GAPS, RunOrigin, RunStatus
 from tocsin.schedules.budget import StepLimitError, spend
 from tocsin.store.jobs.listing import JobFilter, conditions
 from tocsin.store.runs.recent import FEW_JOBS, few_jobs
-from tocsin.store.schema.day_ranges import scan
 from tocsin.store.schema.tables import gaps, jobs, specs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.day_ranges import scan
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 from tocsin.store.shards.transactions import driver
 from tocsin.store.triggers.plans import parse_spec

@@ -32,9 +32,9 @@ from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.run_sql import accounts, related_runs
 from tocsin.store.runs import reading, wait_causes
 from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.schema.tables import audit_events, breaches, gaps, partitions, runs, takeovers
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers import shifts
 from tocsin.store.triggers.plans import SpecReader

@@ -34,7 +34,7 @@ class Rule(NamedTuple):
     # Waits for transactions that may be about to refer to the rows; the condition is checked again afterwards.
     lock: str = ""
     is_partitioned: bool = True
-    # A further condition, which reads `runs` around the scheduled time of `x`; it is checked for a few days at a time.
+    # A further condition, which reads `runs` around the scheduled time of `x`, for a few days at a time.
     of_run: str = ""
 
 

@@ -30,11 +30,11 @@ from psycopg import Connection
 from tocsin.model.service_level import EXCUSED, KEPT, MISSED
 from tocsin.store.run_sql.accounts import maintenance_since
 from tocsin.store.run_sql.related_runs import key_at, repairs
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.service_levels import sql
 from tocsin.store.service_levels.judging import Judge, Judgement
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.triggers.partitions import Owned, fenced
 
 JOBS = 500  # checks in one transaction

@@ -4,6 +4,7 @@
 |---|---|
 | `creation` | a new run |
 | `queueing` | a run that waits becomes due, or queued |
+| `upstream` | a wait for upstream jobs ends |
 | `attempts` | a claim, and the end of an attempt |
 | `workflows` | the end of a workflow task, a pause and a resume |
 | `edits` | the effects of an edit, pause, resume or deletion of the job |

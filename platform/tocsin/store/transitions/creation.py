@@ -255,3 +255,86 @@ SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 
        s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second', w.kept_time
 FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
 """
+
+# Index: runs_pkey of the days. Runs of a backfill, with their triggers.
+START_BACKFILLED = """
+WITH run AS (
+    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
+                      stands_for, created_at)
+    SELECT %(partition)s, %(job)s, k.at, 'scheduled', 'backfill', 0, %(version)s, 'batch', %(kind)s,
+           k.stands_for, %(now)s
+    FROM unnest(%(times)s::timestamptz[], %(old)s::timestamptz[]) AS k (at, stands_for)
+    RETURNING scheduled_at
+)
+INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
+SELECT %(partition)s, %(now)s, %(job)s, scheduled_at, 'run', %(version)s, 1, false FROM run
+"""
+
+# A run of a channel, as START creates it; older clients know no other origin for such a run. Index: jobs_pkey, runs_pkey.
+START_NOTIFICATION = """
+WITH job AS (
+    SELECT * FROM jobs WHERE partition_id = %(partition)s AND job_id = %(job)s AND deleted_at IS NULL FOR SHARE
+), run AS (
+    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
+                      limited, is_notification)
+    SELECT partition_id, job_id, %(at)s, 'scheduled', 'manual', 0, version, tier, task_kind, overlap <> 'allow', true
+    FROM job
+    ON CONFLICT DO NOTHING
+    RETURNING *
+)
+INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
+SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, 1, limited FROM run
+"""
+
+# The following have the placeholders of SQLAlchemy.
+
+# A run that answers a query to a workflow that has ended.
+# The workflow's run is locked, so the numbers of these runs follow each other. Index: runs_pkey, jobs_pkey.
+START_QUERY = """
+WITH asked AS MATERIALIZED (
+    SELECT j.*, r.job_version, r.tier AS run_tier, coalesce(r.own ->> 'pool', j.pool) AS run_pool,
+           coalesce(r.own, j.definition) #>> '{task,workflow,name}' AS function
+    FROM runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
+    WHERE r.partition_id = :part AND r.job_id = :job AND r.scheduled_at = :scheduled_at
+), question AS (
+    INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, data)
+    VALUES (:part, :job, :scheduled_at, 'query', :item, CAST(:data AS jsonb))
+), hidden AS (
+    INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool,
+                      timeout_us, overlap, max_running, queue_limit, deleted_at)
+    SELECT partition_id, :own_job, namespace, name, owner, labels, definition, 'workflow', tier, run_pool,
+           timeout_us, 'allow', max_running, queue_limit, clock_timestamp() FROM asked ON CONFLICT DO NOTHING
+), known AS (
+    INSERT INTO workflow_jobs (partition_id, job_id, sort) VALUES (:part, :own_job, 'hidden') ON CONFLICT DO NOTHING
+)
+INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own)
+SELECT partition_id, :own_job, coalesce(
+           (SELECT max(r.scheduled_at) FROM runs r
+            WHERE r.partition_id = :part AND r.job_id = :own_job AND ON_DAYS(r.scheduled_at)),
+           :scheduled_at
+       ) + interval '1 microsecond', 'scheduled', 'manual', 0, job_version, run_tier, 'workflow',
+       jsonb_build_object(
+           'task', jsonb_build_object('workflow', jsonb_build_object(
+               'name', CAST(:name AS text), 'args', jsonb_build_array(CAST(:run AS text), function))),
+           'timeoutSec', CAST(:timeout AS int), 'retryPolicy', '{}'::jsonb,
+           'startBy', clock_timestamp() + CAST(:give_up AS interval))
+FROM asked RETURNING scheduled_at, job_version
+"""
+
+# Index: runs_pkey, jobs_pkey. The run that continues a detached child after a reset.
+CONTINUE_DETACHED = """
+WITH hidden AS (
+    INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool,
+                      timeout_us, overlap, max_running, queue_limit, deleted_at)
+    SELECT partition_id, :new_job, namespace, name, owner, labels, definition, 'workflow', tier, pool,
+           timeout_us, 'allow', max_running, queue_limit, clock_timestamp()
+    FROM jobs WHERE partition_id = :part AND job_id = :job ON CONFLICT DO NOTHING
+), known AS (
+    INSERT INTO workflow_jobs (partition_id, job_id, sort) VALUES (:part, :new_job, 'hidden') ON CONFLICT DO NOTHING
+)
+INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own)
+SELECT partition_id, :new_job, :new, 'scheduled', origin, 0, job_version, tier, task_kind,
+       jsonb_set(own, '{task,workflow,runId}', to_jsonb(CAST(:old AS text)))
+FROM runs WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
+RETURNING job_version
+"""

@@ -73,6 +73,12 @@ WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = 
 _RUN = "partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s"
 # Index: runs_pkey of the day. Gives a new run what it takes over from the run that it repeats.
 INHERIT = f"UPDATE runs SET kept_time = %(kept_time)s, upstreams = %(upstreams)s::jsonb WHERE {_RUN}"
+# The same for a reset.
+MARK_RESET = f"""
+UPDATE runs SET started_at = clock_timestamp(), labels = %(labels)s, kept_time = %(kept_time)s, stands_for = %(stands_for)s
+WHERE {_RUN}
+"""
+SET_START_KEY = f"UPDATE runs SET start_key = %(start_key)s WHERE {_RUN}"
 
 # Index: runs_queued, runs_leased. In the target of a move; see `moves/sql.py`: SETTLE_PARTITIONS.
 SETTLE_QUEUED = """
@@ -83,4 +89,21 @@ SETTLE_RUNNING = """
 UPDATE runs SET lease_expires_at = clock_timestamp() + %(grace)s
 WHERE partition_id BETWEEN %(first)s AND %(last)s AND ON_DAYS(scheduled_at) AND status = 'running'
   AND lease_expires_at < clock_timestamp() + %(grace)s
+"""
+
+# Index: runs_pkey of the scheduled days. Locks in the order of the keys, like a heartbeat.
+ASSIGN_RELEASE = """
+WITH asked AS MATERIALIZED (
+    SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[], %(releases)s::text[], %(pins)s::bool[])
+        AS x (partition_id, job_id, scheduled_at, token, release, is_pinned) ORDER BY 1, 2, 3
+)
+UPDATE runs r SET release = x.release, is_pinned = x.is_pinned FROM asked x
+WHERE x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at AND ON_DAYS(r.scheduled_at) AND r.lease_token = x.token
+"""
+
+
+# Index: runs_pkey of the scheduled days. For locked runs that move to another release.
+CHANGE_RELEASE = """
+UPDATE runs r SET release = %(release)s, is_pinned = NULL
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS x (partition_id, job_id, scheduled_at) WHERE x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at AND ON_DAYS(r.scheduled_at)
 """

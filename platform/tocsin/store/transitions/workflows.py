@@ -1,5 +1,7 @@
 """Statements that change the state of a workflow. `store/workflows/sql.py` explains the arguments of its tasks."""
 
+from tocsin.store.transitions.queueing import RECALL_PARTS
+
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. Stores the workflow tasks of many workflows: appends to the
 # history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.
 # It does not end while its code has not received a signal or update of the inbox (`stale`): in that case the events before the
@@ -97,3 +99,19 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
 )
 SELECT n, status, stale FROM held
 """
+
+# Index: runs_pkey of the scheduled days. Gives locked runs that are queued back to the nodes, for another release.
+RECALL = f"""
+WITH live AS MATERIALIZED (
+    SELECT r.* FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+         AS k (partition_id, job_id, scheduled_at)
+    JOIN runs r USING (partition_id, job_id, scheduled_at) WHERE ON_DAYS(r.scheduled_at)
+), {RECALL_PARTS}
+"""
+
+# Index: runs_pkey of the day. These two have the placeholders of SQLAlchemy.
+_SCHEDULED = (
+    "partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AND status = 'scheduled'"
+)
+PAUSE = f"UPDATE runs SET reason = 'paused', error = :why WHERE {_SCHEDULED} AND reason = 'sleeping'"
+RESUME = f"UPDATE runs SET reason = 'sleeping', error = NULL WHERE {_SCHEDULED} AND reason = 'paused'"

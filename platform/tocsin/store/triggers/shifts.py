@@ -16,7 +16,7 @@ from tocsin.schedules.exclusions import end_of, local_day
 from tocsin.schedules.local import first_moment
 from tocsin.schedules.model import Shift
 from tocsin.store.run_sql.accounts import IS_FIRED
-from tocsin.store.schema.day_ranges import Days
+from tocsin.store.shards.day_ranges import Days
 
 _MICROSECOND = timedelta(microseconds=1)
 _MAX_SHIFT = timedelta(days=32)

@@ -50,7 +50,6 @@ from tocsin.clock import to_micros
 from tocsin.ids import PARTITIONS, RunKey, partition_of
 from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.runs.recent import MAX_CHUNK, read_by_index
-from tocsin.store.schema.day_ranges import CHILDREN_SPAN, Days, read_in_groups, scan
 from tocsin.store.schema.tables import (
     WORKFLOW_STATE_SQL,
     Instant,
@@ -61,6 +60,7 @@ from tocsin.store.schema.tables import (
     workflow_jobs,
 )
 from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards.day_ranges import CHILDREN_SPAN, Days, read_in_groups, scan
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import lookup, starting, waits
 

@@ -11,8 +11,8 @@ from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.store.schema.day_ranges import Days, read_in_groups
 from tocsin.store.shards.arrays import array, key_arguments
+from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.workflows import sql
 from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, WORKFLOWS
 from tocsin.workflows.exact_json import from_text

@@ -23,10 +23,10 @@ from tocsin.errors import NotFoundError
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
 from tocsin.store.jobs import JobRef
 from tocsin.store.runs.manual import key_of, run_condition
-from tocsin.store.schema.day_ranges import CHILDREN_SPAN, Days, read_in_groups, scan
 from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import CHILDREN_SPAN, Days, read_in_groups, scan
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import starting
 

@@ -22,25 +22,19 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
-from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
 from tocsin.store.shards.arrays import key_arguments, text_array
+from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.transactions import BusyError, StaleReadError, database_now
+from tocsin.store.transitions.workflows import PAUSE, RESUME
 from tocsin.store.workflows import ended, lookup, sql
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import MESSAGES, Event, Kind
 
 _SEND = text("SELECT tell_workflow(:part, :job, :scheduled_at, :kind, :item, CAST(:data AS jsonb))")
+_PAUSE, _RESUME = text(PAUSE), text(RESUME)
 _IS_CLOSING = text(f"SELECT {sql.is_closing(':part', ':job', ':scheduled_at')}")
-_PAUSE = text(
-    "UPDATE runs SET reason = 'paused', error = :why WHERE partition_id = :part AND job_id = :job "
-    "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'sleeping'"
-)
-_RESUME = text(
-    "UPDATE runs SET reason = 'sleeping', error = NULL WHERE partition_id = :part AND job_id = :job "
-    "AND scheduled_at = :scheduled_at AND status = 'scheduled' AND reason = 'paused'"
-)
 # Index: runs_pkey, triggers_job. Finds a workflow whose start waits for a permit, other runs or its delay.
 _IS_WAITING = text("""
 SELECT true FROM runs r WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at

@@ -15,11 +15,11 @@ from psycopg import AsyncConnection, Connection
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.release import BUILT_IN, Release, Releases
-from tocsin.store.run_sql.routing import SEND_AGAIN
-from tocsin.store.schema.day_ranges import Days, groups, scan
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, groups, scan
 from tocsin.store.shards.wakeups import NOTIFY
+from tocsin.store.transitions import details, workflows
 
 _KEYS = "%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]"
 _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
@@ -31,15 +31,6 @@ STATE = "workflow_state(r.task_kind, r.status, r.reason, r.attempt, r.own)"
 WORKFLOWS = f"""live_runs r JOIN jobs j USING (partition_id, job_id)
     WHERE r.task_kind = 'workflow' AND starts_with({FUNCTION}, '{BUILT_IN}') IS NOT TRUE"""
 
-# Index: runs_pkey of the scheduled days. Locks in the order of the keys, like a heartbeat.
-_ASSIGN = f"""
-WITH asked AS MATERIALIZED (
-    SELECT * FROM unnest({_KEYS}, %(tokens)s::uuid[], %(releases)s::text[], %(pins)s::bool[])
-        AS x (partition_id, job_id, scheduled_at, token, release, is_pinned) ORDER BY 1, 2, 3
-)
-UPDATE runs r SET release = x.release, is_pinned = x.is_pinned FROM asked x
-WHERE {_OF_RUN} AND ON_DAYS(r.scheduled_at) AND r.lease_token = x.token
-"""
 # Index: runs_workflows. Cost: all live workflows. OFFSET 0 prevents a walk through all runs in the order of time.
 _OLDEST = f"""
 SELECT min(scheduled_at) FROM (SELECT scheduled_at FROM live_runs r WHERE {STATE} IN ('live', 'troubled') OFFSET 0) r
@@ -85,11 +76,6 @@ SELECT r.job_id, r.scheduled_at FROM unnest({_KEYS}) AS k (part, job, at), LATER
     ORDER BY scheduled_at FOR NO KEY UPDATE
 ) r
 """
-_ROUTE = f"""
-UPDATE runs r SET release = %(release)s, is_pinned = NULL
-FROM unnest({_KEYS}) AS x (partition_id, job_id, scheduled_at) WHERE {_OF_RUN} AND ON_DAYS(r.scheduled_at)
-"""
-_RECALL = f"WITH live AS MATERIALIZED (SELECT r.* FROM {_CHOSEN} WHERE ON_DAYS(r.scheduled_at)), {SEND_AGAIN}"
 
 
 class Assignment(NamedTuple):
@@ -115,7 +101,9 @@ async def assign(conn: AsyncConnection[Any], assignments: Sequence[Assignment]) 
     for group in groups(assignments, lambda assignment: assignment.key):
         keys, tokens, releases, pins = zip(*group, strict=True)
         arguments = {"tokens": array(tokens), "releases": text_array(releases), "pins": array(pins)}
-        await conn.execute(Days.of_keys(keys).bind(_ASSIGN).encode(), key_arguments(keys) | arguments)
+        await conn.execute(
+            Days.of_keys(keys).bind(details.ASSIGN_RELEASE).encode(), key_arguments(keys) | arguments
+        )
 
 
 def usage(conn: Connection[Any], releases: Releases) -> list[Usage]:
@@ -169,8 +157,8 @@ def move(
 def _route(conn: Connection[Any], keys: Sequence[RunKey], release: str | None) -> None:
     if keys:
         days = Days.of_keys(keys)
-        conn.execute(days.bind(_ROUTE).encode(), key_arguments(keys) | {"release": release})
-        conn.execute(days.bind(_RECALL).encode(), key_arguments(keys))
+        conn.execute(days.bind(details.CHANGE_RELEASE).encode(), key_arguments(keys) | {"release": release})
+        conn.execute(days.bind(workflows.RECALL).encode(), key_arguments(keys))
         conn.execute(NOTIFY)
 
 

@@ -21,8 +21,8 @@ from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import run_condition
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import runs, workflow_inbox
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows import workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
 from tocsin.workflows.exact_json import from_text, with_text

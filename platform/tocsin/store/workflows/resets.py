@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from psycopg.types.json import Jsonb
 from sqlalchemy import Connection, select, text
 
 from tocsin.config.task_kinds import WORKFLOW
@@ -21,9 +22,11 @@ from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import jobs, runs, workflow_events, workflow_inbox
+from tocsin.store.shards.arrays import run_arguments
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now, driver
+from tocsin.store.transitions import creation, details
 from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
 from tocsin.store.workflows.task_writes import continuation_arguments
@@ -38,23 +41,6 @@ _COPY = text("""
 INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
 SELECT partition_id, :new_job, :new, number, kind, at, data FROM workflow_events
 WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AND number < :event
-""")
-# Index: runs_pkey, jobs_pkey.
-_CONTINUE_DETACHED = text("""
-WITH hidden AS (
-    INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool,
-                      timeout_us, overlap, max_running, queue_limit, deleted_at)
-    SELECT partition_id, :new_job, namespace, name, owner, labels, definition, 'workflow', tier, pool,
-           timeout_us, 'allow', max_running, queue_limit, clock_timestamp()
-    FROM jobs WHERE partition_id = :part AND job_id = :job ON CONFLICT DO NOTHING
-), known AS (
-    INSERT INTO workflow_jobs (partition_id, job_id, sort) VALUES (:part, :new_job, 'hidden') ON CONFLICT DO NOTHING
-)
-INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own)
-SELECT partition_id, :new_job, :new, 'scheduled', origin, 0, job_version, tier, task_kind,
-       jsonb_set(own, '{task,workflow,runId}', to_jsonb(CAST(:old AS text)))
-FROM runs WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
-RETURNING job_version
 """)
 
 
@@ -83,9 +69,9 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
         _refuse_cancelled(conn, key)
     new = manual.rerun(conn, key, may_be_live=True) if run.own is None else _continue_detached(conn, key)
     # A worker reads the history only of runs that have started before.
-    values = {"started_at": database_now(conn), "labels": run.labels, "kept_time": run.kept_time}
+    values = {"labels": None if run.labels is None else Jsonb(run.labels), "kept_time": run.kept_time}
     stands_for = (run.stands_for or key.scheduled_at) if run.own is None else None
-    conn.execute(runs.update().where(run_condition(new)).values(**values, stands_for=stands_for))
+    driver(conn).execute(details.MARK_RESET, run_arguments(new) | values | {"stands_for": stands_for})
     if first_omitted is None:
         repairs.prepare(conn, key, reason)
         statement = Days.of_keys([key]).bind(sql.CONTINUE)
@@ -174,7 +160,7 @@ def _continue_detached(conn: Connection, old: RunKey) -> RunKey:
     days.ensure(driver(conn), [days.day_of(now)])
     new = key_of(own_run(old, 0).job_id, now)
     parameters = key_parameters(old) | {"new_job": new.job_id, "new": now, "old": str(old)}
-    version = conn.execute(_CONTINUE_DETACHED, parameters).scalar_one()
+    version = conn.execute(text(creation.CONTINUE_DETACHED), parameters).scalar_one()
     manual.put_run_trigger(
         conn, new.job_id, now, fire_at=now, attempt=1, job_version=version, has_overlap_policy=False
     )

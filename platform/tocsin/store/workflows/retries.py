@@ -12,8 +12,8 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
 from tocsin.store.jobs import records
 from tocsin.store.runs.manual import run_condition
-from tocsin.store.schema.day_ranges import Days
 from tocsin.store.schema.tables import runs, workflow_inbox
+from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows.messages import key_parameters, lift_time_limit, table_key
 
 # Index: triggers_job, runs_pkey. Only the trigger of a retry has a higher attempt than its run.

@@ -24,9 +24,11 @@ from tocsin.store.edits import job_edits
 from tocsin.store.jobs import JobRef, workflow_id_locks
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.day_ranges import Days, scan
 from tocsin.store.schema.tables import live_runs, runs, workflow_jobs
+from tocsin.store.shards.arrays import run_arguments
+from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.shards.transactions import StaleReadError, database_now, driver
+from tocsin.store.transitions import details
 from tocsin.workflows.identity import hash_of
 
 IfRunning = Literal["fail", "use", "terminate"]
@@ -105,7 +107,7 @@ def _start_run(
     dispatch = manual.Dispatch(None if delay else direct_queue(doc), delay, limit_key)
     key = manual.start(conn, ref, retention=retention, dispatch=dispatch)
     if start_key:
-        conn.execute(runs.update().where(manual.run_condition(key)).values(start_key=start_key))
+        conn.exec_driver_sql(details.SET_START_KEY, run_arguments(key) | {"start_key": start_key})
     return key
 
 

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from tocsin.clock import to_micros
 from tocsin.errors import NotFoundError, ShardUnavailableError
 from tocsin.ids import RunKey
-from tocsin.store.schema.day_ranges import Days, groups
 from tocsin.store.shards import partition_locations
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.async_connections import Connection as WorkerConnection
 from tocsin.store.shards.async_connections import transaction
+from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.wakeups import END_CHANNEL, announce, notifications
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from typing import Any, Literal
 from sqlalchemy import Connection, text
 
 from tocsin.ids import RunKey, own_run, parse_run_id
-from tocsin.store.schema.day_ranges import Days, read_in_groups
+from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.shards.transactions import driver
 from tocsin.workflows.history import MAX_STORED_NAMES
 

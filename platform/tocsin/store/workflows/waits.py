@@ -26,11 +26,11 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
-from tocsin.store.schema.day_ranges import Days, read_in_groups
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.shards.transactions import driver
 
 MIN_FAILURES = 3  # also in the database function workflow_state
@@ -261,6 +261,8 @@ def of(
     def read(group: Sequence[RunKey]) -> list[tuple[RunKey, Wait]]:
         arguments = key_arguments(group) | {
             "own_jobs": array([own_run(key, 0).job_id for key in group]),
+            "low": min(key.scheduled_at for key in group),
+            "high": max(key.scheduled_at for key in group),
             "served": served,
             "limit": limit,
             "window": window,

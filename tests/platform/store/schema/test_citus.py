@@ -21,6 +21,8 @@ from tocsin.store.cluster import workers
 from tocsin.store.run_sql import overlap_queue
 from tocsin.store.runs import sql as runs_sql
 from tocsin.store.shards import connect, partition_locations, wakeups
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions import attempts, cancellation, creation, details, queueing, repeats
 from tocsin.store.triggers import partitions, plans
 from tocsin.store.triggers import sql as triggers_sql
 
@@ -28,7 +30,7 @@ DISTRIBUTED = {
     "jobs", "triggers", "runs", "attempts", "run_outputs", "gaps", "partitions", "idempotency_keys", "shard_moves",
     "run_logs", "dead_runs", "secrets", "secret_uses", "workflow_events", "workflow_inbox",
     "workflow_jobs", "audit_events", "gate_queue", "permits", "checks", "breaches", "level_days",
-    "last_outcomes", "old_failures", "delayed_tasks", "delayed_revocations",
+    "old_live_runs", "skipped_runs", "last_outcomes", "old_failures", "delayed_tasks", "delayed_revocations",
     "notices", "notice_jobs", "notice_cursors", "takeovers", "backfills", "upstream_uses", "upstream_waits",
 }  # fmt: skip
 REFERENCE = {"specs"}  # the same rows everywhere, read with every partition
@@ -50,13 +52,25 @@ LOCAL = {
 TYPES = {"now": "::timestamptz", "age": "::interval"}  # parameters that Postgres cannot type by itself
 CONDITIONS = {"Index Cond", "Recheck Cond", "TID Cond", "Filter", "Join Filter", "Hash Cond", "Merge Cond"}
 
+TRANSITIONS = (attempts, cancellation, creation, details, queueing, repeats)
 HOT = {
-    f"{module.__name__.removeprefix('tocsin.store.')}.{name}": text
-    for module in (triggers_sql, attempts_sql, overlap_queue, runs_sql, wakeups, workers, partitions)
+    f"{module.__name__.removeprefix('tocsin.store.')}.{name}": Days.between(None, None).bind(text)
+    for module in (
+        *TRANSITIONS,
+        triggers_sql,
+        attempts_sql,
+        overlap_queue,
+        runs_sql,
+        wakeups,
+        workers,
+        partitions,
+    )
     for name, text in vars(module).items()
     if name.isupper()
     and not name.startswith("_")
     and isinstance(text, str)
+    and ":part" not in text  # statements of SQLAlchemy are not hot
+    and "%(first)s" not in text  # nor those of moves
     and re.match(r"\s*(SELECT|INSERT|UPDATE|DELETE|WITH)\b", text)
 }
 HOT["partition_locations.AWAY"] = partition_locations.AWAY

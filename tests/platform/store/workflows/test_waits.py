@@ -13,9 +13,10 @@ from tests.support.simulated_workflows import HOUR, Workflows, activity, child
 from tocsin.config.queues import consumed
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
-from tocsin.model.status import WORKER_STOPPED
+from tocsin.model.status import Suspension
 from tocsin.store.cluster import workers
 from tocsin.store.runs import backlog
+from tocsin.store.transitions.previous_release import ERRORS
 from tocsin.store.workflows import listing, waits
 
 NO_WORKER = "no worker serves pool gpu (tier default) for "
@@ -138,7 +139,7 @@ def test_backlog_of_one_workflow_does_not_hide_other_partitions(
 def test_activity_that_a_deployment_interrupts_is_not_stuck(world: Workflows) -> None:
     world.request(world.start("order"), activity())
     world.fire()
-    for error, stuck in ((WORKER_STOPPED, []), ("this worker lacks the activity", ["order"])):
+    for error, stuck in ((ERRORS[Suspension.DEPLOYMENT], []), ("this worker lacks the activity", ["order"])):
         world.db.execute(
             "UPDATE runs SET reason = 'handed_over', error = %s, attempt_started_at = now() - interval '1 hour'"
             " WHERE task_kind = 'activity'",
