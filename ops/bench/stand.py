@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -28,10 +28,19 @@ from tests.support.patience import PATIENCE  # noqa: E402
 from tests.support.ports import reserve_port  # noqa: E402
 from tests.support.postgres import StockPostgres as StockPostgres  # noqa: E402
 from tests.support.rabbitmq import RabbitNode  # noqa: E402
+from tocsin.store.schema import days  # noqa: E402
 from tocsin.store.schema.migrate import upgrade  # noqa: E402
 from tocsin.store.shards import connect as connect  # noqa: E402
 
 HTTP = {"http": {"url": "http://127.0.0.1:9/", "method": "GET"}}
+
+HISTORY_DAYS = 30
+_OLD_RUNS = """
+INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, created_at,
+                  fired_at, started_at, finished_at)
+SELECT n %% 1024, md5(n::text)::uuid, at, 'succeeded', 'schedule', 1, 1, 'default', 'http', at, at, at, at
+FROM generate_series(1, 2000) n, LATERAL (SELECT %s::timestamp AT TIME ZONE 'UTC' + n * interval '40 s' AS at) t
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,19 +62,29 @@ class Stand:
 
 @contextmanager
 def servers() -> Iterator[Stand]:
-    """Start PostgreSQL with a migrated database, and RabbitMQ."""
+    """Start PostgreSQL with a migrated database that has the default retention's history, and RabbitMQ."""
     with (
         tempfile.TemporaryDirectory(prefix="tocsin-bench-") as directory,
         StockPostgres() as postgres,
         RabbitNode(Path(directory, "rabbitmq")) as broker,
     ):
         upgrade(postgres.url)
+        add_history(postgres.url)
         yield Stand(
             database=postgres.url,
             broker=broker.url,
             postgres_pid=postgres.pid,
             rabbitmq_pid=broker.process.pid,
         )
+
+
+def add_history(url: str) -> None:
+    """Give the database the days of an installation in use. Few runs suffice, because the days are what costs."""
+    with connect(url) as conn:
+        for back in range(2, HISTORY_DAYS + 1):
+            days.ensure(conn, [day := days.today(conn) - timedelta(days=back)])
+            conn.execute(_OLD_RUNS, (day,))
+            conn.execute(f"VACUUM ANALYZE {days.name_of('runs', day)}".encode())
 
 
 def database_now(conn: psycopg.Connection[Any]) -> datetime:

@@ -8,6 +8,7 @@ import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 
 import httpx
 import pytest
@@ -17,7 +18,9 @@ from tests.support.platform import Platform
 from tests.support.previous import THIS_RELEASE, unpack
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
+from tocsin.store.schema import days
 from tocsin.store.schema.revisions import head
+from tocsin.store.shards import connect
 
 _CALLS = 30  # requests to the receiver in each phase: two seconds of load
 _EVERY = 0.2  # seconds between two manual runs
@@ -74,8 +77,9 @@ def judge(receiver: Receiver, runs: list[dict[str, object]], failing: set[str], 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("age", [30, pytest.param(365, marks=pytest.mark.long)])
 def test_upgrade_and_the_way_back_under_load(
-    new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver
+    new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver, age: int
 ) -> None:
     previous = unpack()
     database = new_database(migrated=False)
@@ -84,9 +88,12 @@ def test_upgrade_and_the_way_back_under_load(
         env={**previous, "TOCSIN_DATABASE_URL": database},
     )
     assert first.wait() == 0, first.text()
+    with connect(database) as conn:
+        days.ensure(conn, [days.today(conn) - timedelta(days=back) for back in range(age)])
 
     # A node of the previous release looks for other nodes only four times in its lease.
-    with Platform(database, rabbitmq_vhost, TOCSIN_NODE_LEASE="8", **previous) as platform:
+    settings = {"TOCSIN_NODE_LEASE": "8", "TOCSIN_RETENTION_DAYS": str(age), **previous}
+    with Platform(database, rabbitmq_vhost, **settings) as platform:
         old = [platform.api, platform.node(), platform.worker()]
         url, every = receiver.url, {"every": "1s"}
         flaky = {"retryPolicy": {"maxAttempts": 3, "initial": "200ms"}, "schedule": every}
@@ -94,12 +101,21 @@ def test_upgrade_and_the_way_back_under_load(
         failing = {platform.create(f"flaky-{n}", f"{url}/status/503?times=1", **flaky) for n in range(2)}
         by_hand = platform.create("by-hand", f"{url}/ok")
         manual = Manual(platform, by_hand)
+
+        def start_old_run(hours: int) -> None:
+            """Start a run on an old day; the triggers must keep its copy for either release."""
+            time = datetime.now(UTC) - timedelta(days=age - 2, hours=hours)
+            response = platform.client.post(f"/jobs/{by_hand}/runs", json={"nominalTime": time.isoformat()})
+            manual.run_ids.append(response.raise_for_status().json()["runId"])
+
         with manual.going():
+            start_old_run(0)
             receiver.wait_for_more(_CALLS)
             is_behind = platform.database.execute("SELECT * FROM alembic_version").fetchone() != (head(),)
             assert tocsin(platform, "db", "check", **THIS_RELEASE)[0] == is_behind
             code, output = tocsin(platform, "db", "upgrade", **THIS_RELEASE)
             assert code == 0, output
+            start_old_run(1)
             receiver.wait_for_more(_CALLS)
             platform.client = platform.api_with(**THIS_RELEASE)
             new = [platform.api, platform.node(**THIS_RELEASE)]
@@ -107,20 +123,25 @@ def test_upgrade_and_the_way_back_under_load(
             young = platform.create("young", f"{url}/ok", schedule=every)
             platform.wait(lambda: platform.runs(young, status="succeeded"))
             new.append(platform.worker(**THIS_RELEASE))
+            start_old_run(2)
             receiver.wait_for_more(_CALLS)
             versions = platform.database.execute("SELECT count(DISTINCT version) FROM workers").fetchone()
             assert versions == (2,), "raise the version after a release"
             for process in reversed(old):
                 assert process.terminate() == 0, process.text()
+            start_old_run(3)
             receiver.wait_for_more(_CALLS)
             # Rollback: the schema stays upgraded.
             platform.client = platform.api_with()
             platform.node()
             platform.worker()
+            start_old_run(4)
             receiver.wait_for_more(_CALLS)
             for process in reversed(new):
                 assert process.terminate() == 0, process.text()
+            start_old_run(5)
             receiver.wait_for_more(_CALLS)
         runs = platform.quiet(*jobs, *failing, young, by_hand)
         judge(receiver, runs, failing, manual.run_ids)
+        assert platform.database.execute("SELECT * FROM old_live_runs").fetchall() == []
         print(f"{len(runs)} runs, {len(manual.run_ids)} by hand, missed 0, double 0")

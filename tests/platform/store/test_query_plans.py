@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4
@@ -11,7 +12,9 @@ import pytest
 from beatshard.firing import shard_loop
 from beatshard.services.periodic_service import KEY_LOOKUPS
 from tests.support.builder import Bench
-from tests.support.query_plans import nodes
+from tests.support.databases import scalar
+from tests.support.query_plans import generic, nodes
+from tests.support.table import Table
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
@@ -22,9 +25,10 @@ from tocsin.store.service_levels import sql as service_level_sql
 from tocsin.store.shards import async_connections
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.session import settings_sql
-from tocsin.store.transitions import attempts, creation, details, queueing
+from tocsin.store.transitions import attempts, creation, details, queueing, workflows
 from tocsin.store.triggers import firing, sql
 from tocsin.store.triggers.partitions import ALL_TIME
+from tocsin.store.workflows import sql as workflow_sql
 
 DUE = 300
 NODE_SESSION = settings_sql(shard_loop._SESSION, local=False)
@@ -191,3 +195,32 @@ def test_search_for_due_checks_reads_no_future_check(bench: Bench) -> None:
     plan = bench.conn.execute(explain, {"partitions": list(range(1024))}).fetchone()[0][0]["Plan"]
     assert sum(node.get("Rows Removed by Filter", 0) for node in nodes(plan)) == 0
     assert plan["Shared Hit Blocks"] < 50
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("analyzed_runs", [0, 20])
+def test_generic_plans_of_a_new_day_stay_good_when_it_fills(
+    table: Table, database_url: str, analyzed_runs: int
+) -> None:
+    """Workers keep these plans until the next ANALYZE."""
+    job = table.job()
+    keys = [table.run(job, status="running") for _ in range(analyzed_runs or 1)]
+    if analyzed_runs:
+        table.conn.execute("ANALYZE runs")
+    statements = (
+        attempts.CLAIM, queueing.SEND_NOTIFIED, workflows.STORE_TASKS, creation.START_CHILDREN, workflow_sql.APPEND,
+        workflow_sql.INBOX, workflow_sql.HISTORY,
+    )  # fmt: skip
+    table.conn.execute(
+        settings_sql(async_connections.tuning_with(async_connections.GENERIC_PLANS), local=False)
+    )
+    for number, statement in enumerate(statements):
+        numbered = generic(Days.of_keys(keys).bind(statement))
+        table.conn.execute(f"PREPARE hot_{number} AS {numbered}".encode())
+        nulls = ", ".join("NULL" for _ in set(re.findall(r"\$\d+", numbered)))
+        plan = scalar(table.conn, f"EXPLAIN (FORMAT JSON) EXECUTE hot_{number} ({nulls})")[0]["Plan"]
+        scans = [
+            node for node in nodes(plan)
+            if re.fullmatch(r"\w+_\d{8}", node.get("Relation Name", "")) and "Scan" in node["Node Type"]
+        ]  # fmt: skip
+        assert [node for node in scans if "job_id =" not in node.get("Index Cond", "")] == [], statement[:80]

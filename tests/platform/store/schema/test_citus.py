@@ -15,6 +15,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support.query_plans import generic
 from tocsin.ids import PARTITIONS
 from tocsin.store.attempts import sql as attempts_sql
 from tocsin.store.cluster import workers
@@ -49,7 +50,6 @@ LOCAL = {
     "delayed_stamp_revocations",
     "tokens",
 }
-TYPES = {"now": "::timestamptz", "age": "::interval"}  # parameters that Postgres cannot type by itself
 CONDITIONS = {"Index Cond", "Recheck Cond", "TID Cond", "Filter", "Join Filter", "Hash Cond", "Merge Cond"}
 
 TRANSITIONS = (attempts, cancellation, creation, details, queueing, repeats)
@@ -127,19 +127,6 @@ def test_column_has_one_type_in_all_of_them(db: psycopg.Connection[Any]) -> None
     assert {table for table, _, _ in rows} == DISTRIBUTED
     assert {(kind, not_null) for _, kind, not_null in rows} == {("smallint", True)}
     assert PARTITIONS <= 2**15
-
-
-def generic(statement: str) -> str:
-    """The statement with numbered parameters, as PREPARE takes it."""
-    names: list[str] = []
-
-    def number(match: re.Match[str]) -> str:
-        name = match[1] or f"positional {len(names)}"
-        if name not in names:
-            names.append(name)
-        return f"${names.index(name) + 1}{TYPES.get(name, '')}"
-
-    return re.sub(r"%(?:\((\w+)\))?s", number, statement)
 
 
 def scans(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
