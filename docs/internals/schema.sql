@@ -191,6 +191,7 @@ CREATE INDEX runs_recent ON runs USING brin (scheduled_at) WITH (pages_per_range
 CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) = 'succeeded';
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (_RESETTABLE).
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
+-- Read by nodes of 0.3.0.
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
 -- For store/workflows/listing.py (_NEWEST_CHILD, WorkflowFilter, page, count, _first_of, _stuck_keys);
 -- store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN);
@@ -604,7 +605,7 @@ CREATE TABLE skipped_runs (
     skipped_at timestamptz NOT NULL,
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
--- For store/notifications/events.py (_RUN_RECORDS).
+-- For store/notifications/events.py (_RUN_RECORDS); store/schema/old_rows.py (RULES).
 CREATE INDEX skipped_runs_newest ON skipped_runs (skipped_at);
 
 -- Messages that no worker could read (first shard only).

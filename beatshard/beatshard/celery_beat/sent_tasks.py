@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, func
+from sqlalchemy import Connection
 
 from beatshard.celery_beat import entries
 from beatshard.celery_beat.synchronize import existing_jobs, put, remove
@@ -24,8 +24,8 @@ from tocsin.model.status import Reason, RunOrigin, RunStatus
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.past_runs import newest_runs
 from tocsin.store.schema import days
-from tocsin.store.schema.tables import runs
 from tocsin.store.shards import transactions
+from tocsin.store.transitions import creation
 
 _ERROR_CHARS = 500
 
@@ -51,21 +51,20 @@ class SentTasks:
             **entries.SENDING,
         }
         job = put(self.shards, self.namespace, self.app, parse_job(document))
-        outcome: dict[str, Any] = {"status": RunStatus.SUCCEEDED}
+        outcome: dict[str, Any] = {"status": RunStatus.SUCCEEDED.value, "reason": None, "error": None}
         if error is not None:
             text = entries.UNSTORABLE.sub("\ufffd", f"{type(error).__name__}: {error}"[:_ERROR_CHARS])
-            outcome = {"status": RunStatus.FAILED, "reason": Reason.PERMANENT, "error": text}
+            outcome = {"status": RunStatus.FAILED.value, "reason": Reason.PERMANENT.value, "error": text}
 
         def insert(conn: Connection, _: object) -> None:
             days.ensure(transactions.driver(conn), [days.day_of(sent_at)])
-            times = ("scheduled_at", "fired_at", "started_at", "attempt_started_at")
-            conn.execute(
-                runs.insert().values(
-                    partition_id=partition_of(job.job_id), job_id=job.job_id, job_version=job.version, attempt=1,
-                    origin=RunOrigin.SCHEDULE, tier=job.document["tier"], task_kind="celery", **outcome,
-                    **dict.fromkeys(times, sent_at), finished_at=func.greatest(func.clock_timestamp(), sent_at),
-                )
-            )  # fmt: skip
+            run = {
+                "partition": partition_of(job.job_id),
+                "job": job.job_id,
+                "at": sent_at,
+                "version": job.version,
+            }
+            conn.exec_driver_sql(creation.RECORD_SENT, run | {"tier": job.document["tier"]} | outcome)
 
         transactions.at(self.shards, partition_of(job.job_id), insert)
 

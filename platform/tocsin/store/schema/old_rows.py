@@ -82,6 +82,8 @@ RULES: dict[str, Rule] = {
     "level_days": Rule("level_days", "day < %(levels)s"),
     # dead_runs_newest. Most go with their day; these are left by older releases.
     "dead_runs": Rule("dead_runs", "failed_at < %(retention)s", of_run=_without("runs", _SAME_RUN)),
+    # skipped_runs_newest
+    "skipped_runs": Rule("skipped_runs", "skipped_at < %(retention)s"),
     # A period has at most two years.
     "old_failures": Rule("old_failures", "scheduled_at < %(history)s - interval '731 days'"),
     # gaps_last. `after` needs a job's newest gap, and the newest one that the schedule did not exclude.

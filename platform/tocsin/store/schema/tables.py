@@ -240,6 +240,7 @@ runs = Table(
         postgresql_where=text(f"{WORKFLOW_STATE_SQL} IS NOT NULL"),
     ),
     Index("runs_late", "finished_at", postgresql_where=text(LATE_SQL)),
+    # Read by nodes of 0.3.0.
     Index(
         "runs_upstream",
         "finished_at",

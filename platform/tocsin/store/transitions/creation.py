@@ -205,8 +205,8 @@ run AS (
 START = f"""
 WITH new_run (partition_id, job_id, scheduled_at, at, origin, version, tier, task_kind, has_overlap_policy, rerun_of,
               task, delayed_to, limit_key, start_key) AS (
-    VALUES (%(partition)s, %(job)s, %(scheduled_at)s, %(now)s, %(origin)s, %(version)s, %(tier)s, %(kind)s,
-            %(has_overlap_policy)s, %(rerun_of)s::timestamptz, %(task)s::json,
+    VALUES (%(partition)s::int2, %(job)s::uuid, %(scheduled_at)s::timestamptz, %(now)s::timestamptz, %(origin)s,
+            %(version)s::int4, %(tier)s, %(kind)s, %(has_overlap_policy)s::bool, %(rerun_of)s::timestamptz, %(task)s::json,
             %(delayed_to)s::timestamptz, %(limit_key)s::text, NULL::text)
 ), {START_PARTS}
 SELECT pg_notify('tocsin', %(hint)s),
@@ -284,6 +284,14 @@ WITH job AS (
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
 SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, 1, limited FROM run
+"""
+
+# Index: runs_pkey of the day. A Celery task that a scheduler class of the app has sent itself.
+RECORD_SENT = """
+INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, reason, error,
+                  fired_at, started_at, attempt_started_at, finished_at)
+VALUES (%(partition)s, %(job)s, %(at)s, %(status)s, 'schedule', 1, %(version)s, %(tier)s, 'celery', %(reason)s, %(error)s,
+        %(at)s, %(at)s, %(at)s, greatest(clock_timestamp(), %(at)s))
 """
 
 # The following have the placeholders of SQLAlchemy.

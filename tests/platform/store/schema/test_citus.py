@@ -154,6 +154,8 @@ def unbound(db: psycopg.Connection[Any], statement: str) -> list[str]:
         if table in DISTRIBUTED and node["Node Type"] != "ModifyTable":
             # A join over a table's day partitions names the parent table, not the day.
             alias = node["Alias"] if name == table else re.sub(r"_\d+$", r"(_\\d+)?", node["Alias"])
+            if table == "old_live_runs":  # a join with the view names the first of its two tables
+                alias = rf"({alias}|runs(_\d+)?)"
             column = rf"\b{alias}\.partition_id"
             if not re.search(rf"{column} = |= {column}\b", conditions):
                 aliases.append(f"{node['Alias']} ({table})")
@@ -164,7 +166,9 @@ def unbound(db: psycopg.Connection[Any], statement: str) -> list[str]:
 @pytest.mark.parametrize("name", sorted(HOT.keys() - WITHOUT_PARTITIONS))
 def test_hot_statement_stays_in_its_partitions(db: psycopg.Connection[Any], name: str) -> None:
     statement = HOT[name]
-    assert re.search(rf"\b({'|'.join(DISTRIBUTED)})\b", statement), "it is about a distributed table"
+    assert re.search(rf"\b(live_runs|{'|'.join(DISTRIBUTED)})\b", statement), (
+        "it is about a distributed table"
+    )
     assert unbound(db, statement) == []
     for table, columns in re.findall(r"INSERT INTO (\w+)(?: AS \w+)? \(([^)]*)\)", statement):
         assert table in DISTRIBUTED

@@ -21,7 +21,10 @@ def test_every_table_is_explained() -> None:
 
 def test_every_index_is_named_by_a_statement() -> None:
     indexes = {index.name for table in metadata.tables.values() for index in table.indexes}
-    assert indexes - schema_page.index_users().keys() == {"gate_queue_order"}  # the previous release reads it
+    assert indexes - schema_page.index_users().keys() == {
+        "gate_queue_order",
+        "runs_upstream",
+    }  # for older releases
 
 
 def test_arrows_of_the_diagram_follow_the_keys() -> None:
