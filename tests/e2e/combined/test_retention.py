@@ -14,7 +14,7 @@ def test_yearly_job_keeps_its_last_run_and_its_failure(tocsin: Deployment) -> No
     tocsin.at(START + 40 * DAY)
     tocsin.retain()
     assert (
-        tocsin.http.get("/jobs", params={"include": "lastRun"}).json()["items"][0]["lastRun"]["runId"]
+        tocsin.http.get("/jobs").json()["items"][0]["lastRun"]["runId"]
         == failure["runId"]
     )
     assert tocsin.http.get("/dead-letters").json()["items"] == [failure]
