@@ -223,3 +223,14 @@ def test_time_that_is_fired_during_a_check_breaches_at_its_deadline(
     assert tocsin.breaches("sync") == []
     tocsin.at(START + 11 * SECOND)
     assert len(tocsin.breaches("sync")) == 1
+
+
+def test_time_that_an_edit_adds_to_an_excluded_day_is_checked(tocsin: Deployment) -> None:
+    schedule = {"cron": "0 6,18 * * *", "except": {"dates": [str(START.date())]}}
+    tocsin.job("sync", schedule, serviceLevel={"startWithin": "10s"})
+    for hours in (6, 7):
+        tocsin.at(START + hours * HOUR)
+    tocsin.on("sync", "PATCH", body={"schedule": {"cron": "0 6,18 * * *", "except": None}})
+    for hours in (18, 19):
+        tocsin.at(START + hours * HOUR)
+    assert tocsin.level("sync")[0][:2] == (1, 0)

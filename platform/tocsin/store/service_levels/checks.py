@@ -171,7 +171,7 @@ def _advance(conn: Connection, judgements: Sequence[Judgement], arguments: dict[
     rows = [
         (
             check.partition_id, check.job_id, check.level, check.deleted, check.within_us + check.jitter_us,
-            check.pending, check.paused_at, checked_to, _searched_to(check, checked_to, resume_at), resume_at,
+            check.pending, check.paused_at, checked_to, None if resume_at else _searched_to(check), resume_at,
         )
         for check, _, checked_to, resume_at in judgements
     ]  # fmt: skip
@@ -181,9 +181,10 @@ def _advance(conn: Connection, judgements: Sequence[Judgement], arguments: dict[
     conn.execute(days.bind(sql.ADVANCE), arguments | dict(zip(names, _columns(rows), strict=True)))
 
 
-def _searched_to(check: Any, checked_to: datetime, resume_at: datetime | None) -> datetime:
-    """Return the time up to which no run is left to judge. A later backfill adds no time that was required."""
-    searched_to: datetime = max(check.searched_to, checked_to)
-    if resume_at is None:  # the pending time has yet to get its run
-        searched_to = max(searched_to, check.horizon - _MICROSECOND * (check.horizon == check.pending))
-    return searched_to
+def _searched_to(check: Any) -> datetime:
+    """Return the time up to which a complete look leaves no run to judge; a later backfill adds no required time.
+
+    Unlike `checked_to`, it is never in the future, so an edit that cuts a gap short need not move it back.
+    """
+    horizon: datetime = check.horizon
+    return horizon - _MICROSECOND if horizon == check.pending else horizon

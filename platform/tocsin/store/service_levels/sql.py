@@ -96,14 +96,15 @@ WITH moved AS MATERIALIZED (
     DELETE FROM checks c USING moved m
     WHERE m.deleted AND c.partition_id = m.partition_id AND c.job_id = m.job_id AND c.level = m.level
 )
-UPDATE checks c SET checked_to = m.checked_to, searched_to = m.searched_to, check_at = CASE
+UPDATE checks c SET checked_to = m.checked_to, searched_to = greatest(c.searched_to, m.searched_to), check_at = CASE
     WHEN m.resume_at IS NOT NULL THEN least(%(now)s + %(relook)s, m.resume_at + m.lag)
     WHEN m.pending <= m.checked_to THEN %(now)s + %(again)s
     ELSE least(%(now)s + %(relook)s, m.lag + least(m.pending, (
         SELECT r.scheduled_at FROM runs r
         WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND {HAS_OWN_TIME}
           AND ON_DAYS(r.scheduled_at)
-          AND r.scheduled_at > m.searched_to AND r.scheduled_at <= coalesce(m.paused_at, (SELECT clock_timestamp()))
+          AND r.scheduled_at > greatest(m.checked_to, m.searched_to, c.searched_to)
+          AND r.scheduled_at <= coalesce(m.paused_at, (SELECT clock_timestamp()))
         ORDER BY r.scheduled_at LIMIT 1
     ), (
         SELECT min(g.first_at) FROM gaps g
