@@ -152,3 +152,10 @@ def test_jobs_expire_only_without_runs_on_any_day(bench: Bench) -> None:
     for rule in old_rows.RULES.values():
         list(old_rows.purge(bench.conn, rule, cutoffs))
     assert bench.conn.execute("SELECT job_id FROM jobs").fetchall() == [(oldest.job_id,)]
+
+
+def test_retention_of_a_day_reads_only_its_neighbours(bench: Bench) -> None:
+    oldest = add_runs(bench, "scheduled")[-1]
+    day = days.day_of(oldest.scheduled_at)
+    assert day not in days.drop_before(bench.conn, day + timedelta(days=1))
+    assert min(days.existing(bench.conn)) == day

@@ -13,10 +13,7 @@ def test_yearly_job_keeps_its_last_run_and_its_failure(tocsin: Deployment) -> No
     (failure,) = tocsin.http.get("/dead-letters").json()["items"]
     tocsin.at(START + 40 * DAY)
     tocsin.retain()
-    assert (
-        tocsin.http.get("/jobs").json()["items"][0]["lastRun"]["runId"]
-        == failure["runId"]
-    )
+    assert tocsin.http.get("/jobs").json()["items"][0]["lastRun"]["runId"] == failure["runId"]
     assert tocsin.http.get("/dead-letters").json()["items"] == [failure]
     assert tocsin.db.execute("SELECT count(*) FROM runs").fetchall() == [(1,)]
 

@@ -14,7 +14,7 @@ Weakness: a statement that reads this day waits for such a transaction.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import date, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
 
 from psycopg import Connection
@@ -23,6 +23,7 @@ from psycopg.pq import TransactionStatus
 from tocsin.ids import RunKey
 from tocsin.store.schema.last_runs import of_day as last_runs_of
 from tocsin.store.shards.arrays import key_arguments
+from tocsin.store.shards.day_ranges import CHILDREN_SPAN
 
 # Runs that end sooner after their scheduled time are not in the index `runs_late`: days are kept this much longer.
 LATE = timedelta(hours=1)
@@ -35,8 +36,9 @@ _LOCK_LIMITS = "SET LOCAL lock_timeout = '500ms'; SET LOCAL statement_timeout = 
 _KEY = "partition_id, job_id, scheduled_at"
 _PARENT = "coalesce(own -> 'of', own -> 'parent') AS parent"
 _RUN = f"{_KEY}, task_kind = 'workflow' AS is_workflow"
-# Activities and children have the microseconds after their workflow's time, which may be in the next day.
-_NEARBY = "scheduled_at >= {start} - interval '1 hour' AND scheduled_at < {end} + interval '1 hour'"
+# Activities and children have the microseconds after their workflow's time, which may be in the next day. The limits
+# are literals, because a time plus an interval is not a constant for the planner.
+_NEARBY = "scheduled_at >= {low} AND scheduled_at < {high}"
 # Index: runs_pending, runs_queued, runs_leased.
 IS_LIVE_SQL = "(lower(status) IN ('scheduled', 'waiting') OR status = 'queued' OR status = 'running')"
 # Index: runs_late.
@@ -82,8 +84,10 @@ _SAME_RUN = "(k.partition_id, k.job_id, k.scheduled_at) = (x.partition_id, x.job
 
 
 def _times(day: date, oldest: date) -> dict[str, str]:
-    days = {"start": day, "end": day + timedelta(days=1), "oldest": oldest}
-    return {name: f"'{value} 00:00+00'::timestamptz" for name, value in days.items()}
+    start, cutoff = (datetime.combine(value, time(), UTC) for value in (day, oldest))
+    end = start + timedelta(days=1)
+    times = {"low": start - CHILDREN_SPAN, "high": end + CHILDREN_SPAN, "end": end, "oldest": cutoff}
+    return {name: f"'{value}'::timestamptz" for name, value in times.items()}
 
 
 def _kept_sql(day: date, oldest: date, last_runs: Sequence[RunKey], also: str = "false") -> str:
