@@ -256,6 +256,7 @@ class Sequence(RuleBasedStateMachine):
         if not job.deleted and new.key != old.key and not job.backfill:
             codes = self._edit(job, writer, calendar=new) - {"shifted_into_past", "overlaps_itself"}
             codes -= set(job_advice.CODES)  # about other fields; see `tests/guards/test_job_fields.py`
+            codes -= {"runs_continue", "runs_held"}  # any edit of a paused job names its live runs
             self.steps.update(codes)
             assert codes == self.model.shift_warnings(job, old)
 
