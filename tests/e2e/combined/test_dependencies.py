@@ -65,6 +65,7 @@ def test_last_outcome_outlives_the_history(tocsin: Deployment) -> None:
     for day in (8, 9):
         tocsin.clock.set(TWO + day * DAY)
         tocsin.retain()
+        tocsin.db.execute("DELETE FROM runs WHERE scheduled_at = %s", (TWO,))  # 0.3.0 keeps no last run
         tocsin.at(THREE + day * DAY)
     assert tocsin.statuses("extract") == []
     assert tocsin.inputs("load") == [{"extract": TWO}] * 2

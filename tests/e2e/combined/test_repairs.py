@@ -122,7 +122,8 @@ def test_repair_outlives_the_history(tocsin: Deployment) -> None:
     repair(tocsin, "succeed")
     tocsin.clock.set(START + 6 * DAY)
     tocsin.retain()
-    assert tocsin.statuses("extract") == []
+    assert tocsin.statuses("extract") == ["succeeded"], "only the repair is left, as the last run"
+    tocsin.db.execute("DELETE FROM runs")  # 0.3.0 keeps no last run
     tocsin.settle()
     assert tocsin.inputs("load") == [{"extract": START}]
 

@@ -40,12 +40,14 @@ Databases = list[psycopg.Connection[Any]]
 
 
 def test_every_table_about_partitions_moves(dbs: list[psycopg.Connection[Any]]) -> None:
-    """But the one that says where they are, and the coordinator's."""
+    """But the one that says where they are, the coordinator's, and the copies that triggers write."""
     table_rows = dbs[0].execute(
         "SELECT c.relname FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = 'partition_id'"
         " WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition"
     )
-    assert {name for (name,) in table_rows} - {"shard_moves", "partition_claims"} == set(TABLES)
+    assert {name for (name,) in table_rows} - {"shard_moves", "partition_claims", "old_live_runs"} == set(
+        TABLES
+    )
 
 
 @pytest.fixture
@@ -123,6 +125,7 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
     db.execute(
         "INSERT INTO notice_jobs SELECT partition_id, namespace, name, 'timeout', job_id, name, now(), now() FROM jobs"
     )
+    db.execute("INSERT INTO skipped_runs SELECT partition_id, job_id, now(), now() FROM jobs")
     db.execute("INSERT INTO notice_cursors SELECT partition_id, name, job_id, now() FROM jobs")
     db.execute("INSERT INTO upstream_uses SELECT partition_id, job_id, namespace, 'extract' FROM jobs")
     db.execute(
