@@ -25,6 +25,7 @@ from psycopg import Connection
 
 from tocsin.store.schema import last_runs
 from tocsin.store.schema.kept_runs import LATE, KeptRuns
+from tocsin.store.schema.lock_timeouts import lock_timeout
 from tocsin.store.shards.arrays import key_arguments
 
 log = logging.getLogger(__name__)
@@ -235,7 +236,7 @@ def _drop_tables(connection: Connection, day: date, tables: Sequence[str]) -> No
     for table in reversed(tables):
         name = name_of(table, day)
         if not _is_pooled(connection):
-            with _lock_timeout(connection, _DETACH_WAIT):
+            with lock_timeout(connection, _DETACH_WAIT):
                 _mark_expired(connection, name)
                 connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} CONCURRENTLY")
         _drop(connection, name)
@@ -290,7 +291,7 @@ def _finish_drops(connection: Connection, oldest: date) -> set[date]:
     """
     for table, name, pending in connection.execute(_ATTACHED, (list(DAILY),)).fetchall():
         if pending:
-            with _lock_timeout(connection, _DETACH_WAIT):
+            with lock_timeout(connection, _DETACH_WAIT):
                 if _day_in(name) < oldest:
                     _mark_expired(connection, name)
                 connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} FINALIZE")
@@ -305,20 +306,5 @@ def _mark_expired(connection: Connection, name: str) -> None:
 
 
 def _drop(connection: Connection, name: str) -> None:
-    with _lock_timeout(connection, _TABLE_WAIT):
+    with lock_timeout(connection, _TABLE_WAIT):
         connection.execute(f"DROP TABLE {name}")
-
-
-@contextmanager
-def _lock_timeout(connection: Connection, limit: str) -> Iterator[None]:
-    """Limit how long the statements of this block wait for a lock. Needs autocommit mode."""
-    if _is_pooled(connection):
-        with connection.transaction():
-            connection.execute(f"SET LOCAL lock_timeout = '{limit}'")
-            yield
-        return
-    connection.execute(f"SET lock_timeout = '{limit}'")
-    try:
-        yield
-    finally:
-        connection.execute("RESET lock_timeout")

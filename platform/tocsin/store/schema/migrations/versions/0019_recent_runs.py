@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0019"
 down_revision = "0018"
 
 
 def upgrade() -> None:
-    day_indexes.create(
+    indexes.create_daily(
         "runs", "recent", "USING brin (scheduled_at) WITH (pages_per_range = 32, autosummarize = true)"
     )

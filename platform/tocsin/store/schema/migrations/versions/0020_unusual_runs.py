@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0020"
 down_revision = "0019"
 
 
 def upgrade() -> None:
-    day_indexes.create(
+    indexes.create_daily(
         "runs", "unusual", "(scheduled_at, job_id) WHERE status IN ('failed', 'cancelled', 'skipped')"
     )

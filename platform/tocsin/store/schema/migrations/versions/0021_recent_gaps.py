@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from alembic import op
+from tocsin.store.schema import indexes
 
 revision = "0021"
 down_revision = "0020"
 
 
 def upgrade() -> None:
-    with op.get_context().autocommit_block():
-        op.execute("DROP INDEX CONCURRENTLY IF EXISTS gaps_last")  # what an interrupted attempt left
-        op.execute("CREATE INDEX CONCURRENTLY gaps_last ON gaps (last_at)")
+    indexes.create("gaps_last", "gaps (last_at)")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from alembic import op
 
+from tocsin.store.schema import indexes
+
 revision = "0030"
 down_revision = "0029"
 
@@ -67,7 +69,5 @@ INDEXES = {
 def upgrade() -> None:
     for statement in STATEMENTS:
         op.execute(statement)
-    with op.get_context().autocommit_block():
-        for name, columns in INDEXES.items():
-            op.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")  # what an interrupted attempt left
-            op.execute(f"CREATE INDEX CONCURRENTLY {name} ON {columns}")
+    for name, columns in INDEXES.items():
+        indexes.create(name, columns)

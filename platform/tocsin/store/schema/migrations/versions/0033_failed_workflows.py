@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0033"
 down_revision = "0032"
 
 
 def upgrade() -> None:
-    day_indexes.create(
+    indexes.create_daily(
         "runs", "failed_workflows", "(scheduled_at) WHERE status = 'failed' AND task_kind = 'workflow'"
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from alembic import op
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0034"
 down_revision = "0033"
@@ -102,4 +102,4 @@ def upgrade() -> None:
     for statement in STATEMENTS:
         op.execute(statement)
     columns = "partition_id, job_id, scheduled_at, (data ->> 'id')"
-    day_indexes.create("workflow_events", "updates", f"({columns}) WHERE kind IN ('update', 'updated')")
+    indexes.create_daily("workflow_events", "updates", f"({columns}) WHERE kind IN ('update', 'updated')")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0036"
 down_revision = "0035"
 
 
 def upgrade() -> None:
-    day_indexes.create("runs", "late", "(finished_at) WHERE finished_at - scheduled_at > interval '1 hour'")
+    indexes.create_daily("runs", "late", "(finished_at) WHERE finished_at - scheduled_at > interval '1 hour'")

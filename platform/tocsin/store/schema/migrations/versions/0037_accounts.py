@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from alembic import op
 
+from tocsin.store.schema import indexes
+
 revision = "0037"
 down_revision = "0036"
 
@@ -32,11 +34,4 @@ STATEMENTS = (
 def upgrade() -> None:
     for statement in STATEMENTS:
         op.execute(statement)
-    with op.get_context().autocommit_block():
-        op.execute("SET lock_timeout = 0")  # these statements block no others
-        op.execute("DROP INDEX CONCURRENTLY IF EXISTS jobs_deleted_name")  # left by an interrupted attempt
-        op.execute(
-            "CREATE INDEX CONCURRENTLY jobs_deleted_name ON jobs (partition_id, namespace, name)"
-            " WHERE deleted_at IS NOT NULL"
-        )
-        op.execute("RESET lock_timeout")
+    indexes.create("jobs_deleted_name", "jobs (partition_id, namespace, name) WHERE deleted_at IS NOT NULL")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from alembic import op
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0038"
 down_revision = "0037"
@@ -25,6 +25,6 @@ def upgrade() -> None:
         op.execute(
             f"ALTER TABLE {table} " + ", ".join(f"ADD COLUMN IF NOT EXISTS {name}" for name in columns)
         )
-    day_indexes.create(
+    indexes.create_daily(
         "runs", "upstream", "(finished_at) WHERE status = 'skipped' AND reason IN ('upstream', 'replaced')"
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from alembic import op
 
+from tocsin.store.schema import indexes
+
 revision = "0039"
 down_revision = "0038"
 
@@ -17,9 +19,5 @@ INDEXES = {
 
 def upgrade() -> None:
     op.execute("ALTER TABLE shard_identity ADD COLUMN IF NOT EXISTS first_shard uuid")
-    with op.get_context().autocommit_block():
-        op.execute("SET lock_timeout = 0")  # these statements block no others
-        for name, columns in INDEXES.items():
-            op.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")  # left by an interrupted attempt
-            op.execute(f"CREATE INDEX CONCURRENTLY {name} ON {columns}")
-        op.execute("RESET lock_timeout")
+    for name, columns in INDEXES.items():
+        indexes.create(name, columns)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from alembic import op
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0042"
 down_revision = "0041"
@@ -24,6 +24,6 @@ _STATE = "workflow_state(task_kind, status, reason, attempt, own)"
 def upgrade() -> None:
     op.execute("ALTER TABLE runs ADD COLUMN IF NOT EXISTS wait_state JSON")
     op.execute(_FUNCTION)
-    day_indexes.create(
+    indexes.create_daily(
         "runs", "workflows", f"({_STATE}, created_at, job_id, scheduled_at) WHERE {_STATE} IS NOT NULL"
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from alembic import op
 
+from tocsin.store.schema import indexes
+
 revision = "0044"
 down_revision = "0043"
 
@@ -13,11 +15,7 @@ def upgrade() -> None:
         "ALTER TABLE gate_queue ADD COLUMN IF NOT EXISTS requested_at TIMESTAMP WITH TIME ZONE,"
         " ADD COLUMN IF NOT EXISTS due_at TIMESTAMP WITH TIME ZONE"
     )
-    with op.get_context().autocommit_block():
-        op.execute("SET lock_timeout = 0")
-        op.execute("DROP INDEX CONCURRENTLY IF EXISTS gate_queue_requested")  # left by an interrupted attempt
-        op.execute(
-            "CREATE INDEX CONCURRENTLY gate_queue_requested"
-            " ON gate_queue (gate, coalesce(requested_at, scheduled_at), scheduled_at, job_id)"
-        )
-        op.execute("RESET lock_timeout")
+    indexes.create(
+        "gate_queue_requested",
+        "gate_queue (gate, coalesce(requested_at, scheduled_at), scheduled_at, job_id)",
+    )

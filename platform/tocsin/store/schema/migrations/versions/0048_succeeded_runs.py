@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from alembic import op
 
-from tocsin.store.schema import day_indexes
+from tocsin.store.schema import indexes
 
 revision = "0048"
 down_revision = "0047"
@@ -12,4 +12,4 @@ down_revision = "0047"
 
 def upgrade() -> None:
     op.execute("DROP INDEX IF EXISTS runs_failed_workflows")
-    day_indexes.create("runs", "succeeded", "(scheduled_at, job_id) WHERE lower(status) = 'succeeded'")
+    indexes.create_daily("runs", "succeeded", "(scheduled_at, job_id) WHERE lower(status) = 'succeeded'")
