@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0057. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0059. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -53,14 +53,15 @@ CREATE INDEX jobs_deleted_name ON jobs (partition_id, namespace, name) WHERE del
 -- For store/jobs/listing.py (conditions); store/jobs/search.py (_of_state, _indexed); store/runs/recent.py
 -- (few_jobs); store/workflows/listing.py (_with_few_jobs).
 CREATE INDEX jobs_filters ON jobs (namespace, paused, task_kind, owner) WHERE deleted_at IS NULL;
--- For store/access/usage.py (_AMONG); store/dependencies/neighbours.py (neighbours); store/dependencies/sql.py
--- (JOBS); store/dependencies/uses.py (check_circle); store/jobs/listing.py (_page_conditions, by_names);
--- store/jobs/records.py (get); store/jobs/sql.py (INSERTS); store/notifications/channels.py (_CHANNEL);
--- store/workflows/lookup.py (run_of); routes/job_checks.py (excluded_now).
+-- For diagnosis/waiting_work.py (_EXISTING); store/access/usage.py (_AMONG); store/dependencies/neighbours.py
+-- (neighbours); store/dependencies/sql.py (JOBS); store/dependencies/uses.py (check_circle); store/jobs/listing.py
+-- (_page_conditions, by_names); store/jobs/records.py (get); store/jobs/sql.py (INSERTS);
+-- store/notifications/channels.py (_CHANNEL); store/workflows/lookup.py (run_of); routes/job_checks.py
+-- (excluded_now).
 CREATE UNIQUE INDEX jobs_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NULL;
 -- For store/runs/backlog.py (_USED).
 CREATE INDEX jobs_newest ON jobs (job_id) WHERE deleted_at IS NULL;
--- For store/notifications/channel_uses.py (_USES); store/notifications/events.py (_TEAMS, _OTHER_RECORDS).
+-- For store/notifications/channel_uses.py (_USES).
 CREATE INDEX jobs_notify ON jobs (namespace, updated_at) WHERE extras ? 'notify' AND deleted_at IS NULL;
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_once ON jobs (updated_at) WHERE (definition -> 'schedule') ? 'at' AND deleted_at IS NULL;
@@ -75,6 +76,7 @@ CREATE INDEX jobs_spec ON jobs (spec_id) WHERE spec_id IS NOT NULL;
 -- store/scheduled_times/calendar.py (jobs_by_spec, _NEXT_BY_JOB); store/scheduled_times/due_jobs.py (_earliest_jobs);
 -- celery_beat/django_state.py (_JOBS).
 CREATE INDEX jobs_team ON jobs (namespace, job_id) WHERE deleted_at IS NULL;
+CREATE TRIGGER record_event AFTER INSERT OR UPDATE OF paused, updated_at ON jobs FOR EACH ROW WHEN (new.paused AND new.extras ? 'notify') EXECUTE FUNCTION record_job_event('pause');
 
 -- What is due next: the next time of each schedule, and each run that waits to be queued.
 CREATE TABLE triggers (
@@ -177,12 +179,12 @@ CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (stat
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
 -- (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
--- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED); store/backfills/steps.py (CONTENDED);
--- store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/recent.py (_INDEXED);
--- store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
--- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_RUNS); store/triggers/partitions.py
--- (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS, _stuck_keys); store/workflows/waits.py
--- (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
+-- For diagnosis/waiting_work.py (_TEAMS); store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED);
+-- store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE);
+-- store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
+-- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
+-- (LIVE_RUNS); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS,
+-- _stuck_keys); store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
 -- store/shards/async_connections.py (_SESSION).
@@ -193,9 +195,9 @@ CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) =
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- Read by nodes of 0.3.0.
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
--- For store/workflows/listing.py (_NEWEST_CHILD, WorkflowFilter, page, count, _first_of, _stuck_keys);
--- store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN);
--- store/workflows/waits.py (_PENDING).
+-- For diagnosis/waiting_work.py (_TEAMS); store/workflows/listing.py (_NEWEST_CHILD, WorkflowFilter, page, count,
+-- _first_of, _stuck_keys); store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_OLDEST, _COUNT,
+-- _UNBEGUN, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;
 ALTER TABLE runs ADD CONSTRAINT runs_status CHECK ( CASE WHEN finished_at IS NULL THEN status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']) ELSE status = ANY (ARRAY['succeeded', 'failed', 'cancelled', 'skipped']) END) NOT VALID;
@@ -205,7 +207,7 @@ CREATE TRIGGER copy_insert AFTER INSERT ON runs FOR EACH ROW WHEN (new.finished_
 CREATE TRIGGER copy_update AFTER UPDATE ON runs FOR EACH ROW WHEN (new.scheduled_at < copy_horizon() AND (old.finished_at IS NULL OR new.finished_at IS NULL)) EXECUTE FUNCTION copy_live_run();
 CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.own ? 'of' AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION own_run_ended();
 CREATE TRIGGER previous_release AFTER UPDATE ON runs FOR EACH ROW WHEN (new.suspension IS DISTINCT FROM CASE WHEN new.status = 'running' AND starts_with(new.lease_owner, 'callback:') THEN 'callback' WHEN new.reason = 'handed_over' AND new.finished_at IS NULL THEN CASE new.error WHEN 'its workflow is paused' THEN 'pause' WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' ELSE NULL END ELSE NULL END) EXECUTE FUNCTION suspension_from_previous_release();
-CREATE TRIGGER run_skipped AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN (new.status = 'skipped' AND (new.reason = 'upstream' OR new.reason = 'replaced' AND new.attempt = 1)) EXECUTE FUNCTION record_skipped_run();
+CREATE TRIGGER record_event AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN (new.status = 'skipped' AND (new.reason = 'upstream' OR new.reason = 'replaced' AND new.attempt = 1)) EXECUTE FUNCTION record_job_event('skip');
 CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
 
 -- Copies of the live runs of old days, which triggers write; see `store/schema/live_runs.py`.
@@ -350,12 +352,13 @@ CREATE TABLE gaps (
     spec_id bigint,  -- the schedule that named these times; NULL in gaps of older releases
     PRIMARY KEY (partition_id, job_id, first_at)
 );
--- For store/notifications/events.py (_OTHER_RECORDS).
+-- for nodes of 0.3.0
 CREATE INDEX gaps_created ON gaps (created_at);
 -- For store/scheduled_times/calendar.py (_missed); store/schema/old_rows.py (RULES).
 CREATE INDEX gaps_last ON gaps (last_at);
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX gaps_spec ON gaps (spec_id) WHERE spec_id IS NOT NULL;
+CREATE TRIGGER record_event AFTER INSERT ON gaps FOR EACH ROW WHEN (new.reason IS NULL) EXECUTE FUNCTION record_job_event('gap');
 
 -- Service levels of jobs, and when to check them next; see `store/service_levels`.
 CREATE TABLE checks (
@@ -386,11 +389,11 @@ CREATE TABLE breaches (
     look_at timestamptz,  -- when to look for that again; NULL: no more
     PRIMARY KEY (partition_id, job_id, scheduled_at, level)
 );
--- For store/notifications/events.py (_OTHER_RECORDS); store/schema/old_rows.py (RULES);
--- store/service_levels/reading.py (newest_breaches).
+-- For store/schema/old_rows.py (RULES); store/service_levels/reading.py (newest_breaches).
 CREATE INDEX breaches_newest ON breaches (created_at, job_id, scheduled_at, level);
 -- For store/service_levels/sql.py (DUE, LOCK_BREACHES).
 CREATE INDEX breaches_open ON breaches (look_at) WHERE look_at IS NOT NULL;
+CREATE TRIGGER record_event AFTER INSERT ON breaches FOR EACH ROW WHEN (true) EXECUTE FUNCTION record_job_event('breach');
 
 -- Daily counts of scheduled times by the verdict on their service level.
 CREATE TABLE level_days (
@@ -414,8 +417,8 @@ CREATE TABLE upstream_uses (
     name text NOT NULL,
     PRIMARY KEY (partition_id, job_id, name)
 );
--- For store/dependencies/neighbours.py (neighbours); store/dependencies/uses.py (check_unused);
--- store/schema/old_rows.py (_UPSTREAM_NAMES).
+-- For diagnosis/waiting_work.py (_UPSTREAM_JOBS); store/dependencies/neighbours.py (neighbours);
+-- store/dependencies/uses.py (check_unused); store/schema/old_rows.py (_UPSTREAM_NAMES).
 CREATE INDEX upstream_uses_name ON upstream_uses (namespace, name);
 
 -- Runs that wait for the runs of other jobs.
@@ -593,20 +596,10 @@ CREATE TABLE dead_runs (
     failed_at timestamptz NOT NULL,
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
--- For store/dead_letters/dead_runs.py (page); store/jobs/search.py (_of_state); store/notifications/events.py
--- (_RUN_RECORDS); store/runs/summary.py; store/schema/days.py (_FORGET_FAILURES); store/schema/old_rows.py (RULES).
+-- For store/dead_letters/dead_runs.py (page); store/jobs/search.py (_of_state); store/runs/summary.py;
+-- store/schema/days.py (_FORGET_FAILURES); store/schema/old_rows.py (RULES).
 CREATE INDEX dead_runs_newest ON dead_runs (failed_at);
-
--- Skipped runs that notifications report, which a trigger writes.
-CREATE TABLE skipped_runs (
-    partition_id smallint NOT NULL,
-    job_id uuid NOT NULL,
-    scheduled_at timestamptz NOT NULL,
-    skipped_at timestamptz NOT NULL,
-    PRIMARY KEY (partition_id, job_id, scheduled_at)
-);
--- For store/notifications/events.py (_RUN_RECORDS); store/schema/old_rows.py (RULES).
-CREATE INDEX skipped_runs_newest ON skipped_runs (skipped_at);
+CREATE TRIGGER record_event AFTER INSERT OR UPDATE OF failed_at ON dead_runs FOR EACH ROW WHEN (true) EXECUTE FUNCTION record_job_event('failure');
 
 -- Messages that no worker could read (first shard only).
 CREATE TABLE dead_messages (
@@ -848,12 +841,28 @@ CREATE TABLE notice_jobs (
 -- For store/notifications/records.py (_AFFECTED).
 CREATE INDEX notice_jobs_due ON notice_jobs (look_at);
 
+-- Events of jobs with notify that are not yet in a notice; written by triggers.
+CREATE TABLE job_events (
+    partition_id smallint NOT NULL,  -- the key of the record that has the details
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    source text NOT NULL,  -- `failure`, `skip`, `gap`, `pause`, or the level of a breach.
+    namespace text NOT NULL,
+    created_at timestamptz NOT NULL,  -- of the record
+    batch timestamptz,  -- when a node began to read it; NULL: not yet
+    PRIMARY KEY (partition_id, job_id, scheduled_at, source, created_at)
+);
+-- For store/notifications/events.py (_TEAMS, _NEXT_BATCH).
+CREATE INDEX job_events_team ON job_events (namespace, batch);
+
 -- Up to which time the events of a team were read in each shard.
 CREATE TABLE notice_cursors (
     partition_id smallint NOT NULL,
     namespace text NOT NULL,
     shard uuid NOT NULL,
     read_to timestamptz NOT NULL,
+    -- The last batch of `job_events`. It equals `read_to`, unless a node of 0.3.0 has read events since.
+    batch timestamptz,
     PRIMARY KEY (partition_id, namespace, shard)
 );
 
@@ -984,13 +993,27 @@ BEGIN
     RETURN NULL;
 END $function$;
 
-CREATE FUNCTION record_skipped_run()
+CREATE FUNCTION record_job_event()
  RETURNS trigger
  LANGUAGE plpgsql
 AS $function$
+DECLARE
+    event_source text := TG_ARGV[0];
+    key_at timestamptz;
+    written_at timestamptz;
 BEGIN
-    INSERT INTO skipped_runs VALUES (NEW.partition_id, NEW.job_id, NEW.scheduled_at, NEW.finished_at)
-    ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET skipped_at = excluded.skipped_at;
+    IF current_setting('tocsin.mover', true) = 'on' THEN
+        RETURN NULL;
+    END IF;
+    CASE event_source
+        WHEN 'failure' THEN key_at := NEW.scheduled_at; written_at := NEW.failed_at;
+        WHEN 'skip' THEN key_at := NEW.scheduled_at; written_at := NEW.finished_at;
+        WHEN 'gap' THEN key_at := NEW.first_at; written_at := NEW.created_at;
+        WHEN 'pause' THEN key_at := NEW.updated_at; written_at := NEW.updated_at;
+        WHEN 'breach' THEN key_at := NEW.scheduled_at; written_at := NEW.created_at; event_source := NEW.level;
+    END CASE;
+    INSERT INTO job_events SELECT partition_id, job_id, key_at, event_source, namespace, written_at FROM jobs
+    WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND extras ? 'notify' AND deleted_at IS NULL ON CONFLICT DO NOTHING;
     RETURN NULL;
 END $function$;
 

@@ -15,6 +15,7 @@ POINTS = (
     "after-commit-before-publish",
     "after-publish-before-confirm",
     "after-confirm-before-watermark",
+    "events-stored",  # a node that has added events to the notices, and not yet deleted them
     "before-notice",  # a node that has named the run of a message
     # a node with delayed tasks
     "delayed-received",

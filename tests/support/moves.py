@@ -20,7 +20,7 @@ TABLES = (
     "workflow_jobs", "audit_events", "gate_queue", "permits", "takeovers", "backfills",
     "checks", "breaches", "level_days", "notices", "notice_jobs", "notice_cursors",
     "upstream_uses", "upstream_waits", "last_outcomes", "old_failures", "delayed_tasks", "delayed_revocations",
-    "skipped_runs",
+    "job_events",
 )  # fmt: skip
 
 

@@ -56,7 +56,7 @@ class Team:
         self.delivery_status: str | None = "succeeded"  # of the runs of channels; None: no worker takes them
 
     def create(self, name: str, namespace: str = "default", **document: Any) -> UUID:
-        """Create a job; the notifier reads the team's events from then on."""
+        """Create a job, and let the notifier do a round."""
         fields = {"name": name, "schedule": "@hourly", "task": TASK, **document}
         with engine_for(self.url).begin() as conn:
             job = jobs.create(conn, JobDocument.model_validate(fields), namespace).job_id

@@ -57,15 +57,17 @@ class Feed:
         self.state = State()  # replaced as a whole, since streams read it without a lock
         self.slow = False  # whether the last read took long, as for teams with very many jobs
 
-    def renew(self, now: Callable[[], datetime], read: Read) -> None:
+    def renew(self, complete_until: Callable[[], datetime | None], read: Read) -> None:
         """Read the next changes if the last ones are old and no other stream is reading."""
         began = clock.monotonic()
         if began - self._read_at < READ_SECONDS or not self._reading.acquire(blocking=False):
             return
         try:
-            end = now()
-            is_idle = began - self._read_at > IDLE_SECONDS
-            self.state = State((), end, end) if is_idle else self._next(end, read(self.state.end, end))
+            if began - self._read_at > IDLE_SECONDS:
+                self.state = State()
+            if (end := complete_until()) is not None and end > self.state.end:
+                is_new = self.state.end == EPOCH
+                self.state = State((), end, end) if is_new else self._next(end, read(self.state.end, end))
             self._read_at = clock.monotonic()
         finally:
             self.slow = clock.monotonic() - began > SLOW_SECONDS
@@ -77,7 +79,7 @@ class Feed:
             return State((), end, end)
         if len(changes) > MAX_CHANGES:
             start, changes = changes[-MAX_CHANGES - 1].at, changes[-MAX_CHANGES:]
-        return State(changes, start, max(end, self.state.end))
+        return State(changes, start, end)
 
 
 @lru_cache(maxsize=MAX_FEEDS)

@@ -1,7 +1,7 @@
 """Search over the runs of all jobs of a team, and events for their state changes.
 
-Events are delayed by a second, so that all earlier transactions have been committed and a timestamp is sufficient to
-resume from. If a run changes several times between two polls, only its last state is returned.
+Events stay a second behind the oldest open transaction that changes runs, so a timestamp is sufficient to resume
+from. If a run changes several times between two polls, only its last state is returned.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tocsin.ids import RunKey
 from tocsin.model.responses import Out
 from tocsin.model.status import LIVE, Reason, RunOrigin, RunStatus
 from tocsin.store.jobs.listing import JobFilter
-from tocsin.store.runs import recent, search
+from tocsin.store.runs import open_writes, recent, search
 from tocsin.store.runs.causes import MAX_CAUSE
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.runs.search import ChangedRun
@@ -31,7 +31,7 @@ from tocsin_api.routes import run_event_feed
 from tocsin_api.routes.runs import RunPage, key_fields, run_view
 
 DAY = timedelta(days=1)
-LAG = timedelta(seconds=1)
+LAG = timedelta(seconds=1)  # for the clocks of shards, and a time that is read before its transaction writes
 CAUSE = "Runs with this cause, as `GET /runs/summary?by=cause` returns it: `http_status api.example.com 503`."
 MAX_EVENT_AGE = timedelta(hours=1)  # events are available for this long
 
@@ -217,10 +217,10 @@ def _changes_from_feed(call: Call, after: str | None) -> tuple[list[ChangedRun],
     if feed.slow and job_filter != team:
         feed, team = run_event_feed.feed_of(call.settings.database_url, repr(job_filter)), job_filter
     since = _instant(after) if after else None
-    feed.renew(lambda: call.first_shard(database_now) - LAG, reader(shards, team))
+    feed.renew(lambda: _complete_until(call, call.first_shard(database_now)), reader(shards, team))
     state = feed.state
-    if state.end == EPOCH:  # another stream is reading for the first time
-        return [], after or ""
+    if state.end == EPOCH:  # the feed has not begun
+        return [], after or str(to_micros(call.first_shard(database_now) - LAG))
     if since is None or since >= state.end:
         return [], str(to_micros(max(since or state.end, state.end)))
     if since >= state.start:
@@ -231,14 +231,22 @@ def _changes_from_feed(call: Call, after: str | None) -> tuple[list[ChangedRun],
 
 def _changes_since(call: Call, after: str | None) -> tuple[list[ChangedRun], datetime]:
     """Return the changes after a position, and the position up to which they are complete."""
-    now = call.first_shard(database_now) - LAG
-    since = now if after is None else max(_instant(after), now - MAX_EVENT_AGE)
-    if now - since < LAG:  # query at most once per second, regardless of the polling rate
+    now = call.first_shard(database_now)
+    since = now - LAG if after is None else max(_instant(after), now - MAX_EVENT_AGE)
+    if now - since < 2 * LAG:  # query at most once per second, regardless of the polling rate
+        return [], since
+    if (until := _complete_until(call, now)) is None or until <= since:
         return [], since
     job_filter = call.query_as(EventQuery).job_filter(call.namespace)
-    changes, missing = search.changed(call.settings.shards, job_filter, since, now, MAX_LIMIT)
+    changes, missing = search.changed(call.settings.shards, job_filter, since, until, MAX_LIMIT)
     check_complete(missing)
-    return changes[::-1], now
+    return changes[::-1], until
+
+
+def _complete_until(call: Call, now: datetime) -> datetime | None:
+    """Return the time up to which all changes are committed; None if that is not known yet."""
+    age = open_writes.oldest_age(call.settings.shards)
+    return None if age is None else now - age - LAG
 
 
 def _instant(text: str) -> datetime:

@@ -2,8 +2,8 @@
 
 The node that owns the home partition of a team writes its notices (`tocsin.store.notifications`), with the
 partition's epoch in every transaction. Events and channels are read in the shards of their jobs. Each step is
-repeatable: the cursor is stored with the events before it, and the run of a message is named in the notice before it
-is started.
+repeatable: the name of a batch of events is stored with them, and the run of a message is named in the notice before
+it is started.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ log = logging.getLogger(__name__)
 _HELD_INTERVAL = timedelta(seconds=30)  # until the next look at a channel that takes no messages now
 _POLL_INTERVAL = timedelta(seconds=2)  # until the next look at a message that is being delivered
 _RESEND_AFTER = timedelta(hours=1)  # a message that has failed permanently
-_CURSOR_AGE = timedelta(minutes=1)  # after which the cursor is stored although there were no events
 
 
 class Notifier(PeriodicService):
@@ -77,15 +76,20 @@ class Notifier(PeriodicService):
                 self.attempt(f"events of team {team} in shard {shard.name}", self._collect, team, shard)
 
     def _collect(self, team: str, shard: Shard) -> None:
-        """Read the events of a team in one shard since the last time. The first time none are read."""
+        """Move the unread events of a team in one shard into its notices."""
         conn, home = self._connection(shard), home_of(team)
-        identity, end = events.shard_now(conn)
-        start = records.cursor(self._connection(self._shards.shard_of(home)), team, identity)
-        new_events = events.between(conn, team, start, end) if start is not None else []
-        if new_events or start is None or end - start > _CURSOR_AGE:
-            with self._home(home) as place:
-                if place:
-                    records.add(place[0], team, identity, end, new_events, place[1])
+        identity = events.shard_identity(conn)
+        if read_to := records.read_by_time(self._connection(self._shards.shard_of(home)), team, identity):
+            events.delete_until(conn, team, read_to)
+        if (batch := events.next_batch(conn, team)) is None:
+            return
+        new_events = events.of_batch(conn, team, batch)
+        with self._home(home) as place:
+            if place is None:
+                return
+            records.add(place[0], team, identity, batch, new_events, place[1])
+        crash_points.point("events-stored")
+        events.delete_batch(conn, team, batch)
 
     def _advance_all(self, loop: ShardLoop) -> None:
         homes = list(loop.epochs)

@@ -7,12 +7,15 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from sqlalchemy import text
 
 from tests.api.teams import TEAMS, colliding_name, start_run
 from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
 from tocsin.model.access import Principal, Role
 from tocsin.store.jobs.listing import JobFilter
+from tocsin.store.runs import open_writes
+from tocsin.store.shards import connect
 from tocsin_api.http.request import Call
 from tocsin_api.routes import run_event_feed, run_search
 from tocsin_api.routes.run_event_feed import Feed, Span, matching
@@ -252,3 +255,24 @@ def test_event_streams_of_different_teams_share_no_reader(
     positions = {team: changes(team, None)[1] for team in TEAMS * 2}
     run_ids = [[start_run(team, "nightly")] for team in (api, other)]
     assert [changes(team, positions[team])[0] for team in TEAMS] == run_ids
+
+
+@pytest.mark.parametrize("is_start_hidden", [False, True])
+def test_events_wait_for_a_change_that_commits_late(
+    api: Api, runs: list[str], monkeypatch: pytest.MonkeyPatch, is_start_hidden: bool
+) -> None:
+    monkeypatch.setattr(run_search, "LAG", timedelta(0))
+    if is_start_hidden:  # as for a session of another role
+        monkeypatch.setattr(
+            open_writes, "_OPEN", text(open_writes._OPEN.text.replace("a.xact_start", "NULL::timestamptz"))
+        )
+    position = api.http.get("/events").json()["next"]
+    with connect(api.url) as slow, slow.transaction():
+        slow.execute("UPDATE runs SET status = 'succeeded', finished_at = clock_timestamp()")
+        for _ in range(3):
+            page = api.http.get(f"/events?after={position}").json()
+            assert page["items"] == []
+            position = page["next"]
+    assert {event["runId"] for event in api.http.get(f"/events?after={position}").json()["items"]} == set(
+        runs
+    )

@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, time, timedelta
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -23,6 +24,7 @@ from tocsin.clock import to_micros
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases
 from tocsin.ids import RunKey, format_job_id, new_job_id, partition_of, run_id
+from tocsin.store.concurrency.permits import home_of
 from tocsin.store.shards import connect, engine_for
 from tocsin_tasks.execution.outcome import (
     Outcome,
@@ -307,6 +309,41 @@ def test_node_that_died_before_it_started_the_run(
             team.wait()
     assert team.count("runs WHERE task_kind = 'notice'") == 0
     assert len(team.wait()) == team.count("runs WHERE task_kind = 'notice'") == 1
+
+
+def test_failure_that_commits_late_is_reported(team: Team, job: UUID) -> None:
+    other = team.create("other", notify="alerts", task=OTHER)
+    with connect(team.url) as slow, slow.transaction():
+        own, team.db = team.db, slow
+        team.fail(job)
+        team.db = own
+        team.wait(20)
+        team.fail(other)
+        assert [body["jobs"] for body in team.wait()] == [["other"]]
+    assert [body["jobs"] for body in team.wait()] == [["job"]]
+    assert team.count("job_events") == 0
+
+
+def test_events_count_once_if_a_node_dies_before_it_deletes_them(
+    team: Team, job: UUID, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    team.fail(job)
+    with monkeypatch.context() as patched:
+        patched.setattr("tocsin.crash_points.point", Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt):
+            team.notifier.run_round()
+    team.fail(job)
+    assert [body["count"] for body in team.wait(20, step=2)] == [2]
+
+
+def test_events_that_the_previous_release_has_read_are_not_repeated(team: Team, job: UUID) -> None:
+    team.fail(job)
+    team.db.execute(
+        "INSERT INTO notice_cursors SELECT %s, 'default', identity, now() FROM shard_identity",
+        (home_of("default"),),
+    )
+    team.fail(team.create("other", notify="alerts", task=OTHER))
+    assert [body["jobs"] for body in team.wait()] == [["other"]]
 
 
 def test_long_texts_and_a_failing_team_stop_no_other_message(team: Team, job: UUID) -> None:

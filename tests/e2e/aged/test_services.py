@@ -135,14 +135,16 @@ def test_events_of_old_runs_are_reported_and_closed(tocsin: AgedDeployment, conn
         "INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, clock_timestamp() FROM runs"
         " WHERE status = 'failed' AND origin <> 'backfill'"
     )
-    new_events = events.between(conn, "default", TODAY, TODAY + 2 * HOUR)
+    batch = events.next_batch(conn, "default")
+    new_events = events.of_batch(conn, "default", batch)
     assert sorted((event.name, event.kind, event.events, event.scheduled_at) for event in new_events) == [
         ("backfilled", "backfill", 1, PAST[110]),
         ("failing", "failure", 60, PAST[59]),
         ("waiting", "upstream", 120, PAST[-1]),
     ]
+    events.delete_batch(conn, "default", batch)
     with conn.transaction():
-        assert events.between(conn, "default", TODAY + 2 * HOUR, TODAY + 3 * HOUR) == []
+        assert events.teams(conn) == []
         assert conn.execute(_OLD_LOCKS, ("runs_9",)).fetchall() == []
 
     fields = ("job_id", "channel", "cause", "kind", "since", "scheduled_at")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from tocsin.errors import TocsinError
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 
 _MAX_NAMED_JOBS = 5
 # Index: jobs_notify. Cost: the team's jobs with `notify`.
@@ -21,7 +21,7 @@ WHERE namespace = %s AND extras ? 'notify' AND deleted_at IS NULL AND channel = 
 def notifying_jobs(shards: ShardMap, namespace: str, channels: Sequence[str]) -> dict[str, list[str]]:
     """Return the first jobs of each channel that has any, from the shards that are available."""
     names: dict[str, list[str]] = defaultdict(list)
-    for shard in shards.shards if channels else ():
+    for shard in spares.without_empty(shards) if channels else ():
         with suppress(TocsinError):
             rows = transactions.run(
                 shard, lambda conn: conn.exec_driver_sql(_USES, (namespace, list(channels))).all()

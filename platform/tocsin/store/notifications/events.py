@@ -1,14 +1,15 @@
 """Events of jobs, read in the shards of the jobs. Their ends are in `recoveries`, and the notices in `records`.
 
-Events are read from the records that other parts write anyway, after a cursor. Thousands of failures become one row
-for each job, cause and channel. No message is sent from the transaction that ends a run. Failed and skipped runs are
-found by their keys in `dead_runs` and `skipped_runs`, so only the days on which something has happened are read.
+A trigger adds the key of each failure, skipped run, gap, breach and pause to `job_events`, in the transaction that
+writes the record, so it does not matter when that commits. A node marks the rows of a team as a batch, adds the batch
+to the notices, and deletes it. Thousands of failures become one row for each job, cause and channel. No message is
+sent from the transaction that ends a run.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
@@ -19,21 +20,29 @@ from tocsin.store.run_sql.targets import TARGET_SQL
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days, groups
 
-# An event is read after this time, when transactions with earlier events have committed.
-LAG = timedelta(seconds=3)
-
-# Index: jobs_notify; one probe for each team.
+# Rows that a move has copied are read in the shard that has their partition.
+_IS_HERE = "partition_id NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL)"
+# Index: job_events_team; one probe for each team. The only statement while nothing happens.
 _TEAMS = """
 WITH RECURSIVE teams AS (
-    (SELECT namespace FROM jobs WHERE extras ? 'notify' AND deleted_at IS NULL ORDER BY namespace LIMIT 1)
+    (SELECT namespace FROM job_events ORDER BY namespace LIMIT 1)
     UNION ALL
-    SELECT (SELECT j.namespace FROM jobs j WHERE j.extras ? 'notify' AND j.deleted_at IS NULL
-              AND j.namespace > t.namespace ORDER BY j.namespace LIMIT 1)
+    SELECT (SELECT e.namespace FROM job_events e WHERE e.namespace > t.namespace ORDER BY e.namespace LIMIT 1)
     FROM teams t WHERE t.namespace IS NOT NULL
 )
 SELECT namespace FROM teams WHERE namespace IS NOT NULL
 """
-_SHARD = "SELECT identity, clock_timestamp() FROM shard_identity"
+_OF_TEAM = f"namespace = %(team)s AND {_IS_HERE}"
+# Index: job_events_team. A batch that a failed round has left comes first.
+_NEXT_BATCH = f"""
+WITH unfinished AS MATERIALIZED (SELECT min(batch) AS batch FROM job_events WHERE {_OF_TEAM}), marked AS (
+    UPDATE job_events SET batch = (SELECT clock_timestamp())
+    WHERE {_OF_TEAM} AND batch IS NULL AND (SELECT batch FROM unfinished) IS NULL RETURNING batch
+)
+SELECT coalesce((SELECT batch FROM unfinished), (SELECT min(batch) FROM marked))
+"""
+_DELETE_BATCH = f"DELETE FROM job_events WHERE {_OF_TEAM} AND batch = %(batch)s"
+_DELETE_UNTIL = f"DELETE FROM job_events WHERE {_OF_TEAM} AND created_at <= %(until)s"
 
 # The host, image or name that the task uses. Causes that lie in tocsin have none: they affect all jobs alike.
 _TARGET = f"""
@@ -42,36 +51,35 @@ CASE WHEN e.reason IN ('missed', 'paused', 'late_node', 'late_worker', 'lease_ex
      WHEN e.reason = 'limit' THEN j.definition #>> '{{concurrency,key}}'
      ELSE {TARGET_SQL} END
 """
-_KEYS = """
-    SELECT partition_id, job_id, scheduled_at, failed_at AS since, true AS is_failure FROM dead_runs
-    WHERE failed_at > %(start)s AND failed_at <= %(end)s
-    UNION ALL
-    SELECT partition_id, job_id, scheduled_at, skipped_at, false FROM skipped_runs
-    WHERE skipped_at > %(start)s AND skipped_at <= %(end)s"""
+_BATCH = f"SELECT * FROM job_events WHERE {_OF_TEAM} AND batch = %(batch)s"
+_SAME_JOB = "r.partition_id = k.partition_id AND r.job_id = k.job_id"
+# Index: dead_runs_pkey. A failure that was retried or dismissed meanwhile is over.
+_KEYS = f"""
+    SELECT partition_id, job_id, scheduled_at, created_at AS since, source = 'failure' AS is_failure FROM ({_BATCH}) k
+    WHERE source = 'skip' OR source = 'failure' AND EXISTS (
+        SELECT FROM dead_runs r
+        WHERE {_SAME_JOB} AND r.scheduled_at = k.scheduled_at AND r.failed_at = k.created_at)"""
 _ENDED_RUNS = f"""FROM ({_KEYS}) k CROSS JOIN LATERAL (
-        SELECT * FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
-          AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at) LIMIT 1
+        SELECT * FROM runs r WHERE {_SAME_JOB} AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at) LIMIT 1
     ) r WHERE ON_DAYS(k.scheduled_at)"""
-# Index: gaps_created, breaches_newest, jobs_notify.
-_OTHER_RECORDS = """
-    SELECT partition_id, job_id, last_at, NULL::timestamptz, last_at, 'missed', 'missed', 'missed',
-           'dropped by the catch-up policy', count, NULL
-    FROM gaps WHERE created_at > %(start)s AND created_at <= %(end)s AND reason IS NULL
-    UNION ALL
-    SELECT partition_id, job_id, scheduled_at, NULL, deadline_at, 'breach', 'breach', cause,
-           concat('did not ', level, ' by ', to_char(deadline_at, 'YYYY-MM-DD HH24:MI:SS'), ' UTC'), count, level
-    FROM breaches WHERE created_at > %(start)s AND created_at <= %(end)s
-    UNION ALL
-    SELECT partition_id, job_id, updated_at, NULL, updated_at, 'pause', 'pause', 'paused', pause_reason, 1, NULL
-    FROM jobs WHERE namespace = %(team)s AND extras ? 'notify' AND deleted_at IS NULL AND paused
-      AND updated_at > %(start)s AND updated_at <= %(end)s"""
-# The only statement while nothing happens. One run for each day with events, and a row of NULLs for other events.
-_SOURCES = f"""
-(SELECT DISTINCT ON (date_trunc('day', scheduled_at, 'UTC')) job_id, scheduled_at FROM ({_KEYS}) k)
-UNION ALL SELECT NULL, NULL WHERE EXISTS ({_OTHER_RECORDS})
-"""
+# Index: gaps_pkey, breaches_pkey, jobs_pkey.
+_OTHER_RECORDS = f"""
+    SELECT k.partition_id, k.job_id, details.* FROM ({_BATCH}) k CROSS JOIN LATERAL (
+        SELECT last_at, NULL::timestamptz, last_at, 'missed', 'missed', 'missed', 'dropped by the catch-up policy',
+               count, NULL
+        FROM gaps r WHERE k.source = 'gap' AND {_SAME_JOB} AND r.first_at = k.scheduled_at
+        UNION ALL
+        SELECT r.scheduled_at, NULL, deadline_at, 'breach', 'breach', cause,
+               concat('did not ', level, ' by ', to_char(deadline_at, 'YYYY-MM-DD HH24:MI:SS'), ' UTC'), count, level
+        FROM breaches r WHERE {_SAME_JOB} AND r.scheduled_at = k.scheduled_at AND r.level = k.source
+        UNION ALL
+        SELECT updated_at, NULL, updated_at, 'pause', 'pause', 'paused', pause_reason, 1, NULL
+        FROM jobs r WHERE k.source = 'pause' AND {_SAME_JOB} AND r.paused AND r.updated_at = k.created_at
+    ) details WHERE k.source NOT IN ('failure', 'skip')"""
+# One run for each day with events.
+_DAYS = f"SELECT DISTINCT ON (date_trunc('day', scheduled_at, 'UTC')) job_id, scheduled_at FROM ({_KEYS}) k"
 _FAILED_RERUNS = f"SELECT r.job_id, r.scheduled_at {_ENDED_RUNS} AND k.is_failure AND r.rerun_of IS NOT NULL"
-# Index: dead_runs_newest, skipped_runs_newest, runs_pkey. The arrays have the failed repairs of backfilled workflows.
+# Index: runs_pkey. The arrays have the failed repairs of backfilled workflows.
 _RUN_RECORDS = f"""
     SELECT r.partition_id, r.job_id, r.scheduled_at,
            CASE WHEN k.is_failure OR r.reason = 'upstream' THEN r.stands_for END,
@@ -85,7 +93,7 @@ _RUN_RECORDS = f"""
     {_ENDED_RUNS} AND (k.is_failure OR r.status = 'skipped' AND r.finished_at = k.since)"""
 # A breach says less than the failure that caused it.
 _LATEST = "ORDER BY e.kind = 'breach', coalesce(e.stands_for, e.scheduled_at) DESC"
-# Index: jobs_pkey. Cost: the events since the cursor. Channel and cause become part of an index, so their lengths are
+# Index: jobs_pkey. Cost: the events of the batch. Channel and cause become part of an index, so their lengths are
 # limited.
 _EVENTS = f"""
 WITH records (partition_id, job_id, scheduled_at, stands_for, since, topic, kind, reason, error, count, level)
@@ -147,22 +155,37 @@ class AffectedJob:
 
 
 def teams(conn: Connection) -> list[str]:
-    """Return the teams that have jobs with `notify` in this shard."""
+    """Return the teams that have unread events in this shard."""
     return [team for (team,) in conn.execute(_TEAMS)]
 
 
-def shard_now(conn: Connection) -> tuple[UUID, datetime]:
-    """Return the identity of the shard and the time up to which its events are complete."""
-    identity, now = conn.execute(_SHARD).fetchall()[0]
-    return identity, now - LAG
+def shard_identity(conn: Connection) -> UUID:
+    """Return the identity of the shard."""
+    identity: UUID = conn.execute("SELECT identity FROM shard_identity").fetchall()[0][0]
+    return identity
 
 
-def between(conn: Connection, team: str, start: datetime, end: datetime) -> list[Event]:
-    """Return the events of a team after `start`, up to `end`."""
-    arguments = {"team": team, "start": start, "end": end}
-    sources = conn.execute(_SOURCES, arguments).fetchall()
-    rows = named_rows(conn, _OTHER_EVENTS, arguments) if (None, None) in sources else []
-    for group in groups([key_at(job_id, at) for job_id, at in sources if job_id], lambda key: key):
+def next_batch(conn: Connection, team: str) -> datetime | None:
+    """Mark the unread events of a team, and return the time that names their batch; None if there are none."""
+    batch: datetime | None = conn.execute(_NEXT_BATCH, {"team": team}).fetchall()[0][0]
+    return batch
+
+
+def delete_batch(conn: Connection, team: str, batch: datetime) -> None:
+    """Delete the events of a batch that is in the notices."""
+    conn.execute(_DELETE_BATCH, {"team": team, "batch": batch})
+
+
+def delete_until(conn: Connection, team: str, until: datetime) -> None:
+    """Delete the events that a node of 0.3.0 has read by their times."""
+    conn.execute(_DELETE_UNTIL, {"team": team, "until": until})
+
+
+def of_batch(conn: Connection, team: str, batch: datetime) -> list[Event]:
+    """Return the events of a batch."""
+    arguments = {"team": team, "batch": batch}
+    rows = named_rows(conn, _OTHER_EVENTS, arguments)
+    for group in groups([key_at(*row) for row in conn.execute(_DAYS, arguments)], lambda key: key):
         rows += _run_events(conn, Days.of_keys(group), arguments)
     merged: dict[tuple[str, str, UUID], Event] = {}
     for event in (Event(**row._asdict()) for row in rows):

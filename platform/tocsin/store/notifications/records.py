@@ -78,10 +78,16 @@ SET changed_at = excluded.changed_at, ended_at = NULL, closed_at = NULL,
     next_at = least(n.next_at, greatest(excluded.next_at, n.sent_at + %(updates)s))
 """
 _PUT_CURSOR = """
-INSERT INTO notice_cursors (partition_id, namespace, shard, read_to) VALUES (%s, %s, %s, %s)
-ON CONFLICT (partition_id, namespace, shard) DO UPDATE SET read_to = excluded.read_to
+INSERT INTO notice_cursors (partition_id, namespace, shard, read_to, batch)
+VALUES (%(home)s, %(team)s, %(shard)s, %(batch)s, %(batch)s)
+ON CONFLICT (partition_id, namespace, shard) DO UPDATE SET read_to = excluded.read_to, batch = excluded.batch
 """
-_CURSOR = "SELECT read_to FROM notice_cursors WHERE partition_id = %s AND namespace = %s AND shard = %s"
+_READ_BY_TIME = """
+SELECT read_to FROM notice_cursors
+WHERE partition_id = %s AND namespace = %s AND shard = %s AND batch IS DISTINCT FROM read_to
+"""
+# Of any shard, since a move takes the marked events along.
+_HAS_BATCH = "SELECT FROM notice_cursors WHERE partition_id = %s AND namespace = %s AND batch = %s"
 
 # Index: notice_jobs_due. The previous release stores no kind.
 _AFFECTED = """
@@ -209,21 +215,23 @@ class Due:
         return {"home": self.home, "team": self.namespace, "channel": self.channel, "cause": self.cause}
 
 
-def cursor(conn: Connection, team: str, shard: UUID) -> datetime | None:
-    """Return the time up to which the shard's events were read; None before the first time."""
-    row = conn.execute(_CURSOR, (home_of(team), team, shard)).fetchone()
+def read_by_time(conn: Connection, team: str, shard: UUID) -> datetime | None:
+    """Return the time up to which a node of 0.3.0 has read the shard's events, if it was the last to read them."""
+    row = conn.execute(_READ_BY_TIME, (home_of(team), team, shard)).fetchone()
     return row[0] if row else None
 
 
 def add(
-    conn: Connection, team: str, shard: UUID, read_to: datetime, events: Sequence[Event], now: datetime
+    conn: Connection, team: str, shard: UUID, batch: datetime, events: Sequence[Event], now: datetime
 ) -> None:
-    """Store events and the new cursor, in the caller's transaction."""
+    """Store a batch of events in the caller's transaction, unless it is stored already."""
+    if conn.execute(_HAS_BATCH, (home_of(team), team, batch)).rowcount:
+        return
+    arguments = {"home": home_of(team), "team": team, "now": now, "first": FIRST, "updates": UPDATES}
     if events:
         rows = json.dumps([asdict(event) for event in events], default=str)
-        arguments = {"home": home_of(team), "team": team, "now": now, "first": FIRST, "updates": UPDATES}
         conn.execute(_ADD, arguments | {"events": rows})
-    conn.execute(_PUT_CURSOR, (home_of(team), team, shard, read_to))
+    conn.execute(_PUT_CURSOR, arguments | {"shard": shard, "batch": batch})
 
 
 def affected(conn: Connection, homes: Sequence[int]) -> list[AffectedJob]:

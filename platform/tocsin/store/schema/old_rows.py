@@ -82,8 +82,6 @@ RULES: dict[str, Rule] = {
     "level_days": Rule("level_days", "day < %(levels)s"),
     # dead_runs_newest. Most go with their day; these are left by older releases.
     "dead_runs": Rule("dead_runs", "failed_at < %(retention)s", of_run=_without("runs", _SAME_RUN)),
-    # skipped_runs_newest
-    "skipped_runs": Rule("skipped_runs", "skipped_at < %(retention)s"),
     # A period has at most two years.
     "old_failures": Rule("old_failures", "scheduled_at < %(history)s - interval '731 days'"),
     # gaps_last. `after` needs a job's newest gap, and the newest one that the schedule did not exclude.
@@ -117,6 +115,7 @@ RULES: dict[str, Rule] = {
         "NOT EXISTS (SELECT FROM notices o WHERE (o.partition_id, o.namespace, o.channel, o.cause)"
         " = (x.partition_id, x.namespace, x.channel, x.cause))",
     ),
+    "job_events": Rule("job_events", "created_at < %(retention)s"),
     "notice_cursors": Rule("notice_cursors", "read_to < %(retention)s"),
     # jobs_deleted. The hidden jobs of activities count as deleted from the beginning.
     "deleted_jobs": _jobs("deleted_at < %(retention)s"),

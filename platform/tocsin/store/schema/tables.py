@@ -374,7 +374,7 @@ gaps = Table(
     Column("spec_id", BigInteger),  # the schedule that named these times; NULL in gaps of older releases
     PrimaryKeyConstraint("partition_id", "job_id", "first_at"),
     Index("gaps_last", "last_at"),
-    Index("gaps_created", "created_at"),
+    Index("gaps_created", "created_at"),  # for nodes of 0.3.0
     Index("gaps_spec", "spec_id", postgresql_where=text("spec_id IS NOT NULL")),
     comment="Ranges of scheduled times that have no run",
 )
@@ -624,15 +624,6 @@ dead_runs = Table(
     Index("dead_runs_newest", "failed_at"),
     comment="Failed runs that were neither retried nor dismissed",
 )
-skipped_runs = Table(
-    "skipped_runs",
-    metadata,
-    *run_key(),
-    Column("skipped_at", Instant, nullable=False),
-    PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
-    Index("skipped_runs_newest", "skipped_at"),
-    comment="Skipped runs that notifications report, which a trigger writes",
-)
 
 dead_messages = Table(
     "dead_messages",
@@ -868,6 +859,19 @@ notice_jobs = Table(
     comment="Jobs that a notice is about",
 )
 
+job_events = Table(
+    "job_events",
+    metadata,
+    *run_key(),  # the key of the record that has the details
+    # `failure`, `skip`, `gap`, `pause`, or the level of a breach.
+    *_texts("source", "namespace"),
+    Column("created_at", Instant, nullable=False),  # of the record
+    Column("batch", Instant),  # when a node began to read it; NULL: not yet
+    PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at", "source", "created_at"),
+    Index("job_events_team", "namespace", "batch"),
+    comment="Events of jobs with notify that are not yet in a notice; written by triggers",
+)
+
 notice_cursors = Table(
     "notice_cursors",
     metadata,
@@ -875,6 +879,8 @@ notice_cursors = Table(
     *_texts("namespace"),
     Column("shard", UUID(as_uuid=True), nullable=False),
     Column("read_to", Instant, nullable=False),
+    # The last batch of `job_events`. It equals `read_to`, unless a node of 0.3.0 has read events since.
+    Column("batch", Instant),
     PrimaryKeyConstraint("partition_id", "namespace", "shard"),
     comment="Up to which time the events of a team were read in each shard",
 )

@@ -125,7 +125,9 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
     db.execute(
         "INSERT INTO notice_jobs SELECT partition_id, namespace, name, 'timeout', job_id, name, now(), now() FROM jobs"
     )
-    db.execute("INSERT INTO skipped_runs SELECT partition_id, job_id, now(), now() FROM jobs")
+    db.execute(
+        "INSERT INTO job_events SELECT partition_id, job_id, now(), 'skip', namespace, now() FROM jobs"
+    )
     db.execute("INSERT INTO notice_cursors SELECT partition_id, name, job_id, now() FROM jobs")
     db.execute("INSERT INTO upstream_uses SELECT partition_id, job_id, namespace, 'extract' FROM jobs")
     db.execute(

@@ -27,7 +27,7 @@ def add_event(
         channel="alerts", cause=cause, job_id=uuid4(), name=team, since=at, scheduled_at=at, stands_for=None,
         kind="failure", error=None, events=1, late_starts=0, late_successes=0, closing=True, is_lasting=is_lasting,
     )  # fmt: skip
-    records.add(api.db, team, SHARD, at, [event], at)
+    records.add(api.db, team, SHARD, at + timedelta(microseconds=is_lasting), [event], at)
 
 
 def test_events_and_channels_are_read_by_team(api: Api, settings: Settings) -> None:
@@ -37,14 +37,19 @@ def test_events_and_channels_are_read_by_team(api: Api, settings: Settings) -> N
         own_id, _ = (team.job(notify=channel)["jobId"] for team in (api, other))
     run_of(api, "nightly", "failed", 5, "timeout")  # one for each team
     assert events.teams(api.db) == list(TEAMS)
-    own_events = events.between(api.db, "default", PAST, now() + timedelta(days=1))
+    batch = events.next_batch(api.db, "default")
+    own_events = events.of_batch(api.db, "default", batch)
+    events.delete_batch(api.db, "default", batch)
+    events.delete_until(api.db, "default", now() + timedelta(days=1))
+    assert events.teams(api.db) == [OTHER_TEAM]
     assert [format_job_id(event.job_id) for event in own_events] == [own_id]
     assert [channels.get(api.db, team, channel) is not None for team in TEAMS] == [False, True]
 
 
 def test_notices_of_the_same_channel_and_cause_are_separate(api: Api) -> None:
     add_event(api, OTHER_TEAM)
-    assert [records.cursor(api.db, team, SHARD) for team in TEAMS] == [None, PAST]
+    api.db.execute("UPDATE notice_cursors SET batch = NULL")
+    assert [records.read_by_time(api.db, team, SHARD) for team in TEAMS] == [None, PAST]
     add_event(api, "default")
     assert api.rows("SELECT count(DISTINCT key) FROM notices") == [(2,)], (
         "receivers merge messages by their key"

@@ -43,7 +43,7 @@ VALUES (gen_random_uuid(), 'q', 'unreadable', '{}', '', 0);
 INSERT INTO workflow_events SELECT partition_id, job_id, scheduled_at, 1, 'started', now(), '{}' FROM runs
 WHERE task_kind = 'workflow' ON CONFLICT DO NOTHING;
 INSERT INTO run_logs SELECT partition_id, job_id, scheduled_at, 1, 1, 1, '[]' FROM runs ON CONFLICT DO NOTHING;
-INSERT INTO skipped_runs SELECT partition_id, gen_random_uuid(), now(), now() FROM runs LIMIT 1
+INSERT INTO job_events SELECT partition_id, gen_random_uuid(), now(), 'skip', 'default', now() FROM runs LIMIT 1
 """
 
 

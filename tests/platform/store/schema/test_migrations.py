@@ -19,9 +19,16 @@ from sqlalchemy import Connection, event, text
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.store.schema import migrate
 from tocsin.store.shards import engine_for
+from tocsin.store.shards.transactions import driver
 
 # Removals that are allowed because the previous release no longer needs them: "0012: jobs.old is gone".
-CONTRACTED: set[str] = set()
+CONTRACTED = {  # no release has had these
+    "0058: function record_skipped_run() is gone or returns something else",
+    *(
+        f"0059: skipped_runs.{name} is gone"
+        for name in ("partition_id", "job_id", "scheduled_at", "skipped_at")
+    ),
+}
 
 # Constraints that the rows of the previous release satisfy, which `tests/e2e/test_upgrade.py` shows.
 SATISFIED = {f"0055: runs refuses rows by runs_{name}" for name in ("status", "lease", "suspension")}
@@ -218,3 +225,40 @@ def test_text_that_looks_like_a_secret_stays_text(new_database: Callable[..., st
         body = connection.execute(text("SELECT definition ->> 'body' FROM jobs")).scalar_one()
     engine.dispose()
     assert fill_secrets(body, {}) == "pay ${secret:abc}, $${secret:d}, ${x}"
+
+
+def test_every_statement_that_blocks_others_has_a_lock_timeout(new_database: Callable[..., str]) -> None:
+    limits: dict[str, str] = {}
+
+    def note_limit(conn: Connection, _cursor: Any, statement: str, *_: Any) -> None:
+        ((limits[statement],),) = driver(conn).execute("SHOW lock_timeout").fetchall()
+
+    with engine_for(new_database(migrated=False)).connect() as connection:
+        config = migrate.config(connection)
+        command.upgrade(config, "0001")
+        make_a_day(connection)
+        connection.execute(text("SET lock_timeout = '1s'"))
+        connection.commit()
+        event.listen(connection, "before_cursor_execute", note_limit)
+        command.upgrade(config, "head")
+        event.remove(connection, "before_cursor_execute", note_limit)
+    assert {("CONCURRENTLY" in statement, limit) for statement, limit in limits.items()} == {
+        (True, "0"),
+        (False, "1s"),
+    }
+
+
+def test_events_from_before_the_upgrade_are_kept(new_database: Callable[..., str]) -> None:
+    with engine_for(new_database(migrated=False)).connect() as connection:
+        command.upgrade(migrate.config(connection), "0048")
+        connection.exec_driver_sql(
+            "INSERT INTO jobs (partition_id, job_id, namespace, name, owner, definition, extras, task_kind, tier,"
+            " timeout_us, overlap, max_running, queue_limit, updated_at)"
+            " SELECT 1, gen_random_uuid(), 'billing', name, '', '{}', extras::jsonb, 'http', 'default', 1, 'allow', 1, 1, '2020-01-01'"
+            """ FROM (VALUES ('watched', '{"notify": {}}'), ('other', NULL)) AS j (name, extras);"""
+            "INSERT INTO dead_runs SELECT 1, job_id, at, at FROM jobs, unnest('{2026-01-01, 2026-01-02}'::timestamptz[]) at"
+        )
+        connection.commit()
+        command.upgrade(migrate.config(connection), "head")
+        kept = "SELECT name, source, scheduled_at::date::text FROM job_events JOIN jobs USING (job_id)"
+        assert connection.exec_driver_sql(kept).all() == [("watched", "failure", "2026-01-02")]
