@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
+from tests.e2e import workflow_load
 from tests.e2e.witness import check_each_second_ran_once
+from tests.support.manual import blocks
 from tests.support.paths import ROOT
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.platform import Platform
 from tests.support.ports import reserve_port
 from tests.support.postgres import StockPostgres
@@ -53,10 +55,13 @@ class Archived:
         self.server = self._started("first")
         self.password = (place / "first/postgres.password").read_text()
 
+    @property
+    def _archiving(self) -> dict[str, Any]:
+        return {"archive_mode": True, "archive_command": f'{_SCRIPTS / "archive.sh"} "%p" "%f" {self.wal}'}
+
     def _started(self, name: str) -> StockPostgres:
-        archive = f'{_SCRIPTS / "archive.sh"} "%p" "%f" {self.wal}'
         # Without hot standby, the server becomes ready only when the restore is complete.
-        settings = {"archive_mode": True, "archive_command": archive, "hot_standby": False}
+        settings = self._archiving | {"hot_standby": False}
         return StockPostgres(self._place / name, settings=settings, port=self._port).start()
 
     def back_up(self) -> None:
@@ -71,10 +76,24 @@ class Archived:
     def lose_and_restore(self, moment: datetime) -> None:
         """Discard the data directory and restore from the backup and the archive."""
         self.server.stop()
-        shutil.rmtree(self._place / "first")
-        data = self._home("second") / "postgres"
+        name = f"restored-{uuid4().hex[:8]}"
+        data = self._home(name) / "postgres"
         assert script("restore.sh", self._place / "base", self.wal, moment.isoformat(), data) == ""
-        self.server = self._started("second")
+        self.server = self._started(name)
+
+    def usual_standby(self) -> StockPostgres:
+        """Start a standby that `pg_basebackup -R` has made, and that archives after its promotion."""
+        home = self._home("usual-standby")
+        source = [
+            "--dbname",
+            self.server.libpq_url,
+            "--checkpoint=fast",
+            "--no-sync",
+            "--write-recovery-conf",
+        ]
+        program = StockPostgres.binaries() / "pg_basebackup"
+        subprocess.run([program, *source, "--pgdata", home / "postgres"], check=True, timeout=PATIENCE)
+        return StockPostgres(home, settings=self._archiving).start()
 
     @contextmanager
     def standby(self) -> Iterator[StockPostgres]:
@@ -178,6 +197,76 @@ def test_restored_database_resumes_from_its_restore_point(
 
 
 @pytest.mark.slow
+def test_restore_new_standby_failover_and_restore_again(
+    postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
+) -> None:
+    """All restores begin with the same backup, and each must follow the timeline that was in use at its time."""
+    (affected_sql,) = blocks(ROOT / "docs/operation/restore.md", "sql")
+    times = {"TOCSIN_RUN_LEASE": "15", "TOCSIN_REPUBLISH_AFTER": "5"}
+    with ExitStack() as stack:
+        host_name = stack.enter_context(Relay(postgres.server.port))
+        url = postgres.server.url.replace(f":{postgres.server.port}/", f":{host_name.port}/")
+        platform = stack.enter_context(Platform(url, rabbitmq_vhost, **times))
+        platform.node()
+        platform.worker(**workflow_load.environment())
+        job = platform.create("tick", f"{receiver.url}/ok", schedule=_SECOND, concurrency="allow")
+        orders = workflow_load.start(platform)
+
+        def reconnect() -> None:
+            host_name.lead_to(postgres.server.port)
+            platform.connect()
+            eventually(lambda: platform.client.get("/readyz").is_success)
+
+        def mark(name: str) -> datetime:
+            """Create a job that shows which history a database has; return a moment with load before and after it."""
+            receiver.wait_for_more(2)
+            platform.create(f"mark-{name}", f"{receiver.url}/ok")
+            moment = platform.now()
+            platform.wait(lambda: platform.runs(job, status="succeeded", **{"from": moment.isoformat()}))
+            return moment
+
+        def restore(moment: datetime) -> list[str]:
+            postgres.wait_for_archive(platform)
+            postgres.lose_and_restore(moment)
+            reconnect()
+            marks = platform.database.execute(
+                "SELECT substr(name, 6) FROM jobs WHERE name ~ '^mark-' ORDER BY 1"
+            )
+            return [name for (name,) in marks]
+
+        postgres.back_up()
+        too_early, right = mark("a"), mark("b")
+        assert restore(too_early) == ["a"]
+
+        standby = postgres.usual_standby()
+        stack.callback(standby.stop)
+        mark("c")
+        with connect(standby.url) as conn:
+            eventually(lambda: conn.execute("SELECT FROM jobs WHERE name = 'mark-c'").rowcount)
+            assert conn.execute("SELECT pg_is_in_recovery()").fetchone() == (True,)
+            postgres.server.stop()
+            conn.execute("SELECT pg_promote()")
+        postgres.server = standby
+        reconnect()
+        after_failover = mark("d")
+        mark("e")
+        assert restore(after_failover) == ["a", "c", "d"]
+        assert restore(right) == ["a", "b"]
+
+        affected = platform.database.execute(
+            affected_sql.replace("2026-05-04 12:30:00+00", right.isoformat())
+        )
+        assert {row[:2] for row in affected} == {("default", "orders")}
+        mark("f")
+        platform.unschedule(orders)
+        runs = platform.quiet(job)
+        assert {run["status"] for run in runs} == {"succeeded"}
+        assert {run["runId"] for run in runs} <= {request.key for request in receiver.requests()}
+        check_each_second_ran_once(run["runId"] for run in runs)
+        workflow_load.judge(platform, orders)
+
+
+@pytest.mark.slow
 def test_standby_takes_over_and_nothing_is_lost(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
@@ -247,3 +336,11 @@ def test_scripts_overwrite_nothing(tmp_path: Path) -> None:
     assert "another segment" in script("archive.sh", other, "0001", wal)
     assert [file.read_text() for file in wal.iterdir()] == ["one"]
     assert "move it away" in script("restore.sh", wal, wal, "now", tmp_path)
+
+
+def test_restore_refuses_a_wrong_backup_or_time_before_it_copies(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    assert "is not a base backup" in script("restore.sh", tmp_path, tmp_path, "2026-05-04", data)
+    (tmp_path / "backup_label").touch()
+    assert "is not a time" in script("restore.sh", tmp_path, tmp_path, "half past noon", data)
+    assert not data.exists()

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+import subprocess
 from datetime import timedelta
 
 import psycopg
 import pytest
 from starlette.testclient import TestClient
 
-from tests.support.paths import APPS
+from tests.support.paths import APPS, ROOT
 from tests.support.platform import Platform
+from tests.support.postgres import StockPostgres
 from tocsin import Client
 from tocsin.config.settings import Settings
 from tocsin.config.shard_map import libpq_url, with_schema
@@ -104,3 +108,21 @@ def test_own_schema_next_to_an_application(
         with psycopg.connect(libpq_url(url if is_pooled else direct_url)) as application:
             assert application.execute("SELECT title FROM jobs").fetchall() == []
     assert public_tables(direct_url) == before
+
+
+@pytest.mark.slow
+def test_documented_dump_of_the_own_schema_restores(new_database, command, tmp_path) -> None:
+    source, target = new_database(migrated=False), new_database(migrated=False)
+    assert command("db upgrade", TOCSIN_DATABASE_URL=source, TOCSIN_DATABASE_SCHEMA="tocsin")[0] == 0
+    with TestClient(create_app(Settings(database_url=source, database_schema="tocsin"))) as http:
+        http.post("/workflows", json={"workflow": "shop.order", "id": "order-7"}).raise_for_status()
+    page = (ROOT / "docs/operation/restore.md").read_text()
+    for line, url in zip(
+        re.findall(r"^\$ (pg_(?:dump|restore) .*)", page, re.MULTILINE), (source, target), strict=True
+    ):
+        program, *arguments = shlex.split(line.replace("URL", libpq_url(url)))
+        subprocess.run([StockPostgres.binaries() / program, *arguments], cwd=tmp_path, check=True)
+    with TestClient(create_app(Settings(database_url=target, database_schema="tocsin"))) as http:
+        assert [job["workflowId"] for job in http.get("/workflows?search=der-").json()["items"]] == [
+            "order-7"
+        ]

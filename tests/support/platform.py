@@ -153,7 +153,9 @@ class Platform:
         cursor: str | None = None
         while True:
             params = {**query, "limit": "500", **({"cursor": cursor} if cursor else {})}
-            page = self.client.get(f"/jobs/{job}/runs", params=params).json()
+            response = self.client.get(f"/jobs/{job}/runs", params=params)
+            assert response.is_success, response.text
+            page = response.json()
             items += page["items"]
             cursor = page["nextCursor"]
             if cursor is None:
