@@ -32,6 +32,11 @@ class NodeMetrics(Collector):
         """Yield the node's current values."""
         yield _gauge("tocsin_broker_up", "1 while this node can publish.", float(self.publisher.connected))
         yield _gauge(
+            "tocsin_broker_blocked",
+            "1 while the broker accepts no messages of this node, for lack of memory or disk space.",
+            float(self.publisher.blocked),
+        )
+        yield _gauge(
             "tocsin_publisher_backlog", "Runs not confirmed by the broker yet.", self.publisher.backlog
         )
         yield _gauge(
@@ -51,7 +56,7 @@ class NodeMetrics(Collector):
             "How far the database's clock is ahead of this node's; negative when it is behind.",
             labels=["shard"],
         )
-        for loop in self.loops:
+        for loop in (loop for loop in self.loops if not loop.is_empty_spare):
             ahead.add_metric([loop.shard.name], loop.clock_watch.ahead)
             halted.add_metric([loop.shard.name], float(loop.halted))
             up.add_metric([loop.shard.name], float(not loop.down and not loop.stuck))

@@ -92,6 +92,15 @@ groups:
           runbook: tocsin help TocsinBrokerDown
           console: ui/system
 
+      - alert: TocsinBrokerBlocked
+        expr: max(tocsin_broker_blocked) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "RabbitMQ is short of memory or disk space and accepts no messages, so no run starts"
+          runbook: tocsin help TocsinBrokerBlocked
+          console: ui/system
+
       - alert: TocsinShardDown
         expr: min by (shard) (tocsin_shard_up) == 0
         for: 1m

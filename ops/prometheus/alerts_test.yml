@@ -24,6 +24,7 @@ tests:
       - {series: 'tocsin_runs_total{team="web", task="http", result="failure"}', values: "0+4x60"}
       - {series: 'tocsin_dead_letters{kind="run"}', values: "12x60"}
       - {series: 'tocsin_broker_up{instance="1"}', values: "1x60"}
+      - {series: 'tocsin_broker_blocked{instance="1"}', values: "0x20 1 0x39"}
       - {series: 'tocsin_coordinator_up{instance="1"}', values: "1x60"}
       - {series: 'tocsin_shard_up{shard="a", instance="1"}', values: "1x60"}
       - {series: 'tocsin_service_stalled_seconds{service="permits"}', values: "20x60"}
@@ -43,6 +44,7 @@ tests:
       - {eval_time: 25m, alertname: TocsinDelayedTasksLate}
       - {eval_time: 25m, alertname: TocsinDelayedTasksFail}
       - {eval_time: 25m, alertname: TocsinBrokerDown}
+      - {eval_time: 25m, alertname: TocsinBrokerBlocked}
       - {eval_time: 25m, alertname: TocsinShardDown}
       - {eval_time: 25m, alertname: TocsinCoordinatorDown}
       - {eval_time: 25m, alertname: TocsinDaysMissing}
@@ -75,6 +77,7 @@ tests:
       - {series: 'tocsin_runs_total{team="web", task="http", result="failure"}', values: "0+10x60 600x70"}
       - {series: 'tocsin_dead_letters{kind="run"}', values: "12x40 15x90"}
       - {series: 'tocsin_broker_up{instance="1"}', values: "1x130"}
+      - {series: 'tocsin_broker_blocked{instance="1"}', values: "1x60 0x70"}
       - {series: 'tocsin_broker_up{instance="2"}', values: "0x60 1x70"}
       - {series: 'tocsin_coordinator_up{instance="1"}', values: "0x60 1x70"}
       - {series: 'tocsin_shard_up{shard="a", instance="1"}', values: "0x60 1x70"}
@@ -150,6 +153,14 @@ tests:
             exp_annotations:
               summary: "a node cannot publish: its broker does not answer"
               runbook: tocsin help TocsinBrokerDown
+              console: ui/system
+      - eval_time: 25m
+        alertname: TocsinBrokerBlocked
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "RabbitMQ is short of memory or disk space and accepts no messages, so no run starts"
+              runbook: tocsin help TocsinBrokerBlocked
               console: ui/system
       - eval_time: 25m
         alertname: TocsinShardDown
@@ -240,6 +251,7 @@ tests:
       - {eval_time: 60m, alertname: TocsinRunsFail}
       - {eval_time: 60m, alertname: TocsinDeadLettersGrow}
       - {eval_time: 60m, alertname: TocsinBrokerDown}
+      - {eval_time: 60m, alertname: TocsinBrokerBlocked}
       - {eval_time: 60m, alertname: TocsinShardDown}
       - {eval_time: 60m, alertname: TocsinCoordinatorDown}
       - {eval_time: 60m, alertname: TocsinDaysMissing}

@@ -140,6 +140,10 @@ class Publisher(Protocol):
         """Return whether it can publish at this moment."""
 
     @property
+    def blocked(self) -> bool:
+        """Return whether the broker has stopped accepting messages because of an alarm."""
+
+    @property
     def backlog(self) -> int:
         """Return the number of runs that are not confirmed yet."""
 
@@ -222,6 +226,10 @@ class ThreadedPublisher(ABC):
     @abstractmethod
     def _round(self) -> None:
         """Do one bounded piece of work; may wait up to half a second for some."""
+
+    @property
+    def blocked(self) -> bool:
+        return False
 
     @property
     def backlog(self) -> int:

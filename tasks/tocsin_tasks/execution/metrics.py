@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _WAITS = (0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60, 120, 300, 600, 1800)
 _DELAY = Histogram(
     "tocsin_run_start_delay_seconds",
-    "Time from the scheduled time to the start of the first attempt.",
+    "Time from the moment a run may start to the start of its first attempt.",
     ["tier", "limited"],
     buckets=_WAITS,
 )
@@ -35,7 +35,7 @@ _RENEWALS = Counter("tocsin_lease_renewals", "Leases renewed or found lost by a 
 
 def started(queue: str, claimed: Claimed) -> None:
     """Observe the start of a run's first attempt."""
-    _delays_of(queue, claimed.blocks_others).observe(claimed.lateness)
+    _delays_of(queue, claimed.blocks_others).observe(claimed.start_delay)
 
 
 @cache

@@ -11,6 +11,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from delayed.shop import make_app
+from tests.e2e import workflow_load
 from tests.support.databases import Databases, libpq
 from tests.support.paths import ROOT
 from tests.support.platform import Platform
@@ -20,6 +22,7 @@ from tests.support.rabbitmq import RabbitNode
 from tests.support.receiver import Receiver
 from tests.support.relay import Relay
 from tests.support.shards import away
+from tocsin import Client
 from tocsin.store.schema import days
 
 pytestmark = pytest.mark.slow
@@ -38,7 +41,7 @@ class Cluster:
         self.platform, self.relay = platform, relay
         ports = [reserve_port(), reserve_port()]
         platform.node(TOCSIN_METRICS=f"127.0.0.1:{ports[0]}")
-        self.worker = platform.worker(TOCSIN_METRICS=f"127.0.0.1:{ports[1]}")
+        self.worker = platform.worker(TOCSIN_METRICS=f"127.0.0.1:{ports[1]}", **workflow_load.environment())
         targets = [f"127.0.0.1:{port}" for port in ports] + [f"{platform.client.base_url.netloc.decode()}"]
         rules = _quick((ROOT / "ops/prometheus/alerts.yml").read_text())
         self.prometheus = Prometheus(directory / "prometheus", targets, rules)
@@ -65,7 +68,11 @@ def cluster(
 
 @pytest.mark.long
 def test_alerts_fire_and_resolve(
-    cluster: Cluster, databases: Databases, shard_urls: list[str], receiver: Receiver
+    cluster: Cluster,
+    databases: Databases,
+    shard_urls: list[str],
+    receiver: Receiver,
+    rabbitmq_node: RabbitNode,
 ) -> None:
     platform = cluster.platform
     cluster.wait_for_quiet()
@@ -73,6 +80,12 @@ def test_alerts_fire_and_resolve(
     cluster.relay.swallow_requests = True
     cluster.wait_for("TocsinBrokerDown")
     cluster.relay.heal()
+    cluster.wait_for_quiet()
+
+    job = platform.create("tick", f"{receiver.url}/ok", schedule={"every": "1s"})
+    with rabbitmq_node.memory_alarm():
+        cluster.wait_for("TocsinBrokerBlocked")
+    platform.quiet(job)
     cluster.wait_for_quiet()
 
     with away(databases, shard_urls[1]):
@@ -107,6 +120,50 @@ def test_alerts_fire_and_resolve(
         "UPDATE workers SET expires_at = expires_at - interval '10 minutes' WHERE expires_at < clock_timestamp()"
     )
     cluster.wait_for_quiet()
+
+
+@pytest.mark.long
+def test_healthy_installation_raises_no_alert(cluster: Cluster, receiver: Receiver) -> None:
+    """Each intended wait is longer than the five seconds of TocsinRunsStartLate."""
+    platform, ok, slow = cluster.platform, f"{receiver.url}/ok", f"{receiver.url}/slow?seconds=8"
+    cluster.wait_for_quiet()
+    began, often = platform.now(), {"schedule": {"every": "10s"}, "concurrency": "allow"}
+    platform.create("alerts", "", task={"notice": {"webhook": ok}})
+    jobs = [
+        platform.create("extract", slow, **often, notify="alerts", serviceLevel={"succeedWithin": "5m"}),
+        platform.create("load", ok, **often, after="extract"),
+        *(platform.create(f"spread-{n}", ok, schedule={"every": "10s", "jitter": "9s"}) for n in range(10)),
+        *(platform.create(f"limited-{n}", slow, concurrency={"key": "partner", "max": 1}) for n in range(2)),
+        platform.create("queued", slow, concurrency="queue"),
+        platform.create("skipping", slow, schedule={"every": "2s"}, concurrency="skip"),
+        platform.create(
+            "flaky", f"{receiver.url}/status/503?times=1", **often, retryPolicy={"initial": "8s"}
+        ),
+        platform.create("celery", "", **often, task={"celery": {"name": "shop.pay"}}),
+        platform.create("hourly", ok, schedule="@hourly"),
+        platform.create("paused", ok, **often),
+        workflow_load.start(platform),
+    ]
+    platform.client.post("/jobs/name:paused/pause", json={}).raise_for_status()
+    for name in ("limited-0", "limited-1", "queued", "queued", "alerts"):
+        platform.trigger(f"name:{name}")
+    earlier = began - timedelta(hours=5)
+    platform.client.post(
+        "/jobs/name:paused/runs", json={"nominalTime": earlier.isoformat()}
+    ).raise_for_status()
+    span = {"from": earlier.isoformat(), "to": began.isoformat()}
+    platform.client.post("/jobs/name:hourly/backfills", json=span).raise_for_status()
+    with make_app(platform.broker_url, None, queue="shop") as app:
+        app.send_task("same", [1], countdown=8)
+    later = {"workflow": "workflows.steady.order", "args": [5], "delay": "8s"}
+    platform.client.post("/workflows", json=later).raise_for_status()
+    with Client(str(platform.client.base_url)) as client:
+        assert client.start_workflow("workflows.steady.reminder").result() == 20
+    platform.client.post("/jobs/name:paused/resume", json={}).raise_for_status()
+    platform.wait(lambda: len(platform.runs("name:load", status="succeeded")) >= 3)
+    assert {run["status"] for run in platform.quiet(*jobs)} == {"succeeded", "skipped"}
+    seconds = int((platform.now() - began).total_seconds())
+    assert cluster.prometheus.query(f"max_over_time(ALERTS[{seconds}s])") == []
 
 
 def _has(url: str, job: str) -> bool:

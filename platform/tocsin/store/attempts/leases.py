@@ -121,6 +121,7 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         blocks_others=row.blocks_others,
         cancel_requested=row.cancel_requested,
         lateness=row.lateness,
+        start_delay=row.start_delay,
         owner=row.owner,
         time_zone=row.time_zone,
         namespace=row.namespace,

@@ -39,6 +39,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     blocks_others: bool  # other runs may wait for its end
     cancel_requested: bool
     lateness: float  # seconds from the scheduled time to the start of the first attempt
+    start_delay: float = 0.0  # seconds since the run was first allowed to start
     owner: str = ""  # free-text contact of the job
     time_zone: str | None = None  # the schedule's
     namespace: str = "default"

@@ -20,6 +20,10 @@ WAS_PAUSED = """(r.account @> '[{"paused": true}]') IS TRUE"""
 # Whether the run `r` belongs to a backfill, was held by a pause, or is a workflow that was started with a `delay`.
 IS_LATE_ON_PURPOSE = f"""(r.origin = 'backfill' OR {WAS_PAUSED}
     OR (r.origin = 'manual' AND r.account -> 0 ->> 'wait' = 'jitter') IS TRUE)"""
+# When the run `r` was first allowed to start. The time of a child or an activity derives from its workflow's.
+_INTENDED_WAITS = '$[*] ? (@.wait == "jitter" || @.wait == "upstream" || exists(@.again)).until'
+DUE_AT = f"""greatest(r.scheduled_at, CASE WHEN r.origin <> 'schedule' THEN r.created_at END,
+    (jsonb_path_query_array(r.account, '{_INTENDED_WAITS}') ->> -1)::timestamptz)"""
 # When the run `r` first succeeded; a backfill may have repeated it since.
 SUCCEEDED_AT = """coalesce(
     (jsonb_path_query_first(r.account, '$[*] ? (@.status == "succeeded").finishedAt') #>> '{}')::timestamptz,

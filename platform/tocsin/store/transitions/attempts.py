@@ -14,7 +14,7 @@ from tocsin.model.job import CatchUpPolicy
 from tocsin.model.kubernetes_task import OVERTIME_SECONDS
 from tocsin.model.polling import LAST_POLL_SECONDS
 from tocsin.model.status import NOT_STOPPED
-from tocsin.store.run_sql.accounts import IS_LATE_ON_PURPOSE, WAS_PAUSED
+from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
 from tocsin.store.run_sql.routing import POOL
 from tocsin.store.transitions import previous_release
 
@@ -76,7 +76,7 @@ RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a
           coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
           r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS blocks_others, r.cancel_requested,
           date_part('epoch', r.started_at - r.scheduled_at) AS lateness, date_part('epoch', c.now - r.started_at) AS elapsed,
-          date_part('epoch', c.now - r.attempt_started_at) AS attempt_age,
+          date_part('epoch', c.now - r.attempt_started_at) AS attempt_age, date_part('epoch', c.now - {DUE_AT}) AS start_delay,
           coalesce(r.past_attempts, 0) AS past_attempts, coalesce(r.deaths, 0) AS deaths,
           r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid AS of_job, r.own ? 'of' AS is_awaited,

@@ -68,7 +68,7 @@ WITH due AS MATERIALIZED (
       AND (r.attempt = j.attempt - 1
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
-              {accounts.IS_LATE_ON_PURPOSE} AS is_late,
+              {accounts.IS_LATE_ON_PURPOSE} OR {accounts.DUE_AT} > r.scheduled_at + interval '1 second' AS is_late,
               {POOL} AS pool, {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
               CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' OR r.started_at IS NOT NULL
                         OR {accounts.WAS_PAUSED} THEN j.fire_at END AS due_at

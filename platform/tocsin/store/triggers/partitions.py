@@ -45,7 +45,9 @@ class QueuedRun(Struct, frozen=True, kw_only=True):
     job_name: str
     pool: str = job_model.DEFAULT_POOL
     namespace: str = ""  # tenant that the job belongs to
-    late_on_purpose: bool = False  # run of a backfill, or delayed workflow: its lateness is not measured
+    late_on_purpose: bool = (
+        False  # it was not meant to start at its scheduled time, so its lag is not measured
+    )
     quiet: bool = False  # uses the second queue of its tier; see `beatshard/publishing/publisher.py`
 
     @property

@@ -506,3 +506,26 @@ def test_direct_claim_skips_a_locked_trigger_and_deletes_a_free_one(
         ("running", 1, token),
         [],
     )
+
+
+_AN_HOUR_AGO = "created_at = scheduled_at"
+_ENDED_NOW = "account = jsonb_build_array(jsonb_build_object('wait', '{}', 'until', now()))"
+
+
+@pytest.mark.parametrize(
+    ("change", "is_late"),
+    [
+        ("created_at = now()", True),
+        (f"{_AN_HOUR_AGO}, origin = 'manual'", True),
+        (f"{_AN_HOUR_AGO}, {_ENDED_NOW.format('node')}", True),
+        (f"{_AN_HOUR_AGO}, {_ENDED_NOW.format('upstream')}", False),
+        (f"{_AN_HOUR_AGO}, {_ENDED_NOW.format('jitter')}", False),
+        ("created_at = now(), origin = 'workflow'", False),
+        ("created_at = now(), origin = 'manual'", False),
+    ],
+)
+def test_start_delay_counts_no_intended_wait(call: Call, table: Table, change: str, is_late: bool) -> None:
+    key = table.run(table.job(), back=3600)
+    table.conn.execute(f"UPDATE runs SET {change}")
+    claimed = take(call, ask(key))[key]
+    assert (claimed.lateness >= 3600, claimed.start_delay >= 3600) == (True, is_late)
