@@ -24,6 +24,7 @@ import jwt
 
 from tocsin.clock import monotonic
 from tocsin.config.proxies import proxy_url_for
+from tocsin.security.tls import verifying_context
 from tocsin_api.http.responses import ApiError, UnknownKeyError
 
 RENEW_SECONDS = 300.0
@@ -135,9 +136,7 @@ async def fetch_keys(issuer: str) -> list[jwt.PyJWK]:
 def new_client(*, follow_redirects: bool = False) -> httpx.AsyncClient:
     """Return a client for the provider, which uses the proxies of the environment."""
     # httpx ignores the system's certificates by default, but companies add their own CAs there.
-    context = ssl.create_default_context()
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as for HTTP tasks: many older CAs fail this check
-    transport = _ProxyTransport(context)
+    transport = _ProxyTransport(verifying_context())
     return httpx.AsyncClient(transport=transport, timeout=WAIT_SECONDS, follow_redirects=follow_redirects)
 
 

@@ -30,7 +30,7 @@ from tocsin_tasks.containers.engine import Engine, RefusedError
 PULLS = 2
 MESSAGE_CHARS = 300  # characters of the engine's message that are reported
 _MISSING = ("manifest unknown", "not found", "does not exist", "repository name not known", "name unknown")
-_DENIED = ("denied", "unauthorized", "authentication required", "no basic auth")
+_DENIED = ("denied", "unauthorized", "authentication required", "no basic auth", "403 forbidden")
 # Responses of a proxy whose registry restarts, and of a login that is being renewed.
 _TEMPORARY = (
     "page not found",
@@ -133,7 +133,7 @@ def _pull(client: APIClient, image: Image, login: dict[str, str] | None) -> None
         for line in client.pull(
             image.repository, tag=image.version, stream=True, decode=True, auth_config=login
         ):
-            reason = str(line.get("error") or reason)
+            reason = str((line.get("errorDetail") or {}).get("message") or line.get("error") or reason)
     except APIError as error:
         reason = str(error.explanation or error)
     if not reason:

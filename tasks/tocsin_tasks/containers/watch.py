@@ -99,7 +99,7 @@ class Watch:
                 self._stream = client.events(decode=True, filters=EVENTS)
                 self._call_on_loop(self._soon.set)  # for containers that ended before the connection was open
                 for event in self._stream:
-                    self._call_on_loop(self._ended, str(event.get("id") or ""))
+                    self._call_on_loop(self._ended, event.get("Actor", {}).get("ID", ""))
             except (*FAILURES, ValueError) as error:
                 logger.debug("engine_events_lost error=%r", error)
             self._call_on_loop(self._soon.set)

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 
 from tocsin.errors import TocsinError
+from tocsin.security.tls import verifying_context
 
 
 class BadCertificateError(TocsinError):
@@ -26,9 +27,7 @@ class BadCertificateError(TocsinError):
 
 def new_context(ca: str | None = None) -> ssl.SSLContext:
     """Return a context that trusts `ca` only, or the system's authorities (or SSL_CERT_FILE)."""
-    context = ssl.create_default_context(cadata=ca)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = verifying_context(ca=ca)
     context.set_alpn_protocols(["http/1.1"])
     return context
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
+from tocsin.security.tls import verifying_context
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
@@ -47,7 +48,7 @@ def read_access(settings: Settings) -> Access:
         if token_file and not re.fullmatch(r"[!-~]+", Path(token_file).read_text().strip()):
             raise ValueError(f"{token_file} does not contain a token")
     with _setting("TOCSIN_KUBERNETES_CA_FILE", "name a file with the cluster's certificate in PEM format"):
-        return Access(url, ssl.create_default_context(cafile=ca_file or None), token_file, own_namespace)
+        return Access(url, verifying_context(ca_file=ca_file), token_file, own_namespace)
 
 
 @contextmanager

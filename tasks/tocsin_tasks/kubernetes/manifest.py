@@ -35,7 +35,7 @@ def job_manifest(claimed: Claimed, template: Object, cron_job: Object | None = N
     metadata, spec = template.get("metadata") or {}, template["spec"] | {"restartPolicy": "Never"}
     for field in ("initContainers", "containers"):
         if spec.get(field):
-            spec[field] = [_with_variables(container, variables) for container in spec[field]]
+            spec[field] = [_with_variables(_without_restarts(item, field), variables) for item in spec[field]]
     label = {ATTEMPT_LABEL: name}
     return {
         "apiVersion": "batch/v1",
@@ -54,6 +54,17 @@ def job_manifest(claimed: Claimed, template: Object, cron_job: Object | None = N
             "template": template
             | {"metadata": metadata | {"labels": (metadata.get("labels") or {}) | label}, "spec": spec},
         },
+    }
+
+
+def _without_restarts(container: Object, field: str) -> Object:
+    """Remove the rules by which Kubernetes 1.35 restarts a container despite the pod's policy, except in sidecars."""
+    if field == "initContainers" and container.get("restartPolicy") == "Always":
+        return container
+    return {
+        name: value
+        for name, value in container.items()
+        if name not in ("restartPolicy", "restartPolicyRules")
     }
 
 

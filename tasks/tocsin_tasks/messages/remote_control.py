@@ -25,7 +25,9 @@ from tocsin.ids import RunKey, parse_run_id
 class _RenewingMailbox(Mailbox):
     def get_queue(self, hostname: str) -> Any:
         # The exchange is a fanout and commands name their destination, so senders do not need the queue's name.
-        return super().get_queue(f"{hostname}.{uuid4().hex[:8]}")  # type: ignore[no-untyped-call]
+        queue = super().get_queue(f"{hostname}.{uuid4().hex[:8]}")  # type: ignore[no-untyped-call]
+        queue.exclusive = True  # RabbitMQ 4.3 refuses other transient queues; Celery's default only from 5.7
+        return queue
 
 
 class _Node(Node):

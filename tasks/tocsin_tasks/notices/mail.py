@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from tocsin import clock
 from tocsin.config.mail_settings import MailServer
 from tocsin.model.status import Reason
+from tocsin.security.tls import verifying_context
 from tocsin_tasks.execution.outcome import (
     Failed,
     Succeeded,
@@ -76,7 +77,7 @@ def send(server: MailServer, mail: Message, recipients: Sequence[str], timeout: 
 
 
 def _transmit(server: MailServer, mail: Message, recipients: Sequence[str], timeout: float) -> _Refusals:
-    context = ssl.create_default_context(cafile=server.ca_file or None)
+    context = verifying_context(ca_file=server.ca_file)
     with closing(_connect(server, timeout, context)) as smtp:
         smtp.ehlo_or_helo_if_needed()
         if not server.tls:

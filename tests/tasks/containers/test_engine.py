@@ -13,11 +13,13 @@ from typing import Any
 
 import pytest
 
+from tests.support.patience import PATIENCE
 from tocsin.errors import InvalidError
 from tocsin.model.docker_task import DockerTask
 from tocsin_tasks.containers import spec
 from tocsin_tasks.containers.engine import Engine
 from tocsin_tasks.containers.images import Images, MissingImageError, PullError
+from tocsin_tasks.containers.watch import Watch
 
 REGISTRY = "registry.example"
 
@@ -33,6 +35,7 @@ class FakeEngine:
             "Components": [{"Name": "Engine"}],
         }
         self.refusal = "denied"
+        self.stream: dict[str, Any] | None = None  # the only message of a pull, or of the events
         self.logins: list[dict[str, str]] = []
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
         self.server.daemon_threads = True
@@ -54,15 +57,26 @@ class FakeEngine:
                 self.end_headers()
                 self.wfile.write(body)
 
+            def send_stream(self) -> None:
+                body = json.dumps(fake.stream).encode()
+                head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+                self.wfile.write(b"%s%x\r\n%s\r\n0\r\n\r\n" % (head, len(body), body))
+
             def do_GET(self) -> None:
+                if "/events" in self.path:
+                    return self.send_stream()
+                if "/containers/json" in self.path:
+                    return self.answer(200, [{"Id": "c1", "State": "running"}])
                 name = self.path.rpartition("/")[2]
                 known = {"info": fake.info, "version": fake.version}
-                self.answer(200 if name in known else 404, known.get(name, {"message": "No such image"}))
+                return self.answer(
+                    200 if name in known else 404, known.get(name, {"message": "No such image"})
+                )
 
             def do_POST(self) -> None:
                 login = self.headers.get("X-Registry-Auth", "e30=")
                 fake.logins.append(json.loads(base64.urlsafe_b64decode(login)))
-                self.answer(500, {"message": fake.refusal})
+                return self.send_stream() if fake.stream else self.answer(500, {"message": fake.refusal})
 
         return Handler
 
@@ -104,6 +118,10 @@ def test_renewed_registry_login_is_used_without_a_restart(
     ("refusal", "error"),
     [
         ("manifest unknown", MissingImageError),
+        (
+            "unknown: unexpected status from HEAD request to https://registry.example/v2/: 403 Forbidden",
+            MissingImageError,
+        ),
         ("denied: requested access to the resource is denied", MissingImageError),
         ("denied: Your authorization token has expired. Reauthenticate and try again.", PullError),
         ("error parsing HTTP 404 response body: invalid character 'p': \"404 page not found\"", PullError),
@@ -150,3 +168,30 @@ def test_processors_are_limited_as_far_as_the_engine_can(
     engine.open()
     task = DockerTask.model_validate({"image": "x", "cpus": cpus})
     assert spec.host_config(task, {}, engine.cpus)["nano_cpus"] == limit
+
+
+def test_failure_in_the_middle_of_a_pull_needs_no_deprecated_field(fake: FakeEngine, engine: Engine) -> None:
+    engine.open()
+    fake.stream = {"errorDetail": {"message": "unexpected EOF"}}
+    with pytest.raises(PullError, match="unexpected EOF"):
+        pull(engine)
+
+
+def test_event_of_docker_29_wakes_the_attempt(fake: FakeEngine, engine: Engine) -> None:
+    engine.open()
+    fake.stream = {
+        "Type": "container",
+        "Action": "die",
+        "Actor": {"ID": "c1", "Attributes": {"exitCode": "0"}},
+    }
+
+    async def main() -> bool:
+        watch = Watch(engine, look=3600, on_change=lambda _: None)
+        ended = watch.expect("c1")
+        watching = asyncio.create_task(watch.watch_forever())
+        try:
+            return await asyncio.wait_for(ended.wait(), PATIENCE)
+        finally:
+            watching.cancel()
+
+    assert asyncio.run(main())

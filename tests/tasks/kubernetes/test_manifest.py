@@ -98,3 +98,17 @@ def test_wrong_setting_is_named(values, variable, monkeypatch):
     with pytest.raises(InvalidError) as raised:
         read_access(load(database_url="postgresql://localhost/x", broker_url="redis://localhost", **values))
     assert raised.value.problems[0].pointer == f"TOCSIN_KUBERNETES_{variable}"
+
+
+def test_only_sidecars_keep_their_restart_policy():
+    rules = {"restartPolicy": "OnFailure", "restartPolicyRules": [{"action": "Restart"}]}
+    spec = {
+        "initContainers": [{"name": "proxy", "restartPolicy": "Always"}, {"name": "setup", **rules}],
+        "containers": [{"name": "main", "restartPolicy": "Always"}],
+    }
+    pod = job_manifest(CLAIMED, {"spec": spec})["spec"]["template"]["spec"]
+    restarts = {
+        item["name"]: [name for name in item if name.startswith("restart")]
+        for item in (*pod["initContainers"], *pod["containers"])
+    }
+    assert restarts == {"proxy": ["restartPolicy"], "setup": [], "main": []}
