@@ -189,13 +189,18 @@ class ZooKeeperCoordinator(HeldPartitions):
         self._publish(view, doubts)
 
     def _resolve(self, session: ZooKeeperSession, deadline: float) -> None:
-        settled = [write for write in self._unsettled if write.settled]
-        if not settled:
-            return
-        partitions = {p for write in settled for p in write.partitions}
-        for partition, is_held in session.owned_by(self._node_id, partitions, deadline).items():
-            (self._held.add if is_held else self._held.discard)(partition)
-        self._unsettled = [write for write in self._unsettled if write not in settled]
+        """Settle writes one by one, so that a slow node makes progress in each round.
+
+        A response that only came late needs no reads, which could miss the deadline in every round.
+        """
+        for write in [write for write in self._unsettled if write.settled]:
+            if write.done(deadline):
+                owned = dict.fromkeys(write.partitions, write.is_take)
+            else:
+                owned = session.owned_by(self._node_id, write.partitions, deadline)
+            for partition, is_held in owned.items():
+                (self._held.add if is_held else self._held.discard)(partition)
+            self._unsettled.remove(write)
 
     def _give_back(self, session: ZooKeeperSession, deadline: float) -> None:
         released = self._releasing() - self._in_flight()

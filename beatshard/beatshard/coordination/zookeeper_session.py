@@ -71,8 +71,9 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
 class Write:
     """Sent transaction on owner nodes."""
 
-    def __init__(self, partitions: list[int], response: Any) -> None:
+    def __init__(self, partitions: list[int], response: Any, *, is_take: bool) -> None:
         self.partitions = partitions
+        self.is_take = is_take
         self._response = response
 
     @property
@@ -235,11 +236,13 @@ class ZooKeeperSession:
     def take(self, node_id: str, partitions: Collection[int]) -> list[Write]:
         """Become the owner of these partitions; a whole batch fails when one of them has an owner."""
         value = node_id.encode()
-        return self._write(partitions, lambda batch, path: batch.create(path, value, ephemeral=True))
+        return self._write(
+            partitions, lambda batch, path: batch.create(path, value, ephemeral=True), is_take=True
+        )
 
     def give_back(self, partitions: Collection[int]) -> list[Write]:
         """Delete the owner nodes of these partitions, which must belong to this session."""
-        return self._write(partitions, lambda batch, path: batch.delete(path))
+        return self._write(partitions, lambda batch, path: batch.delete(path), is_take=False)
 
     def owned_by(self, node_id: str, partitions: Iterable[int], deadline: float) -> dict[int, bool]:
         """Return for each partition whether this node owns it; needed after a write with unknown outcome."""
@@ -254,7 +257,7 @@ class ZooKeeperSession:
         return owned
 
     def _write(
-        self, partitions: Collection[int], add: Callable[[TransactionRequest, str], None]
+        self, partitions: Collection[int], add: Callable[[TransactionRequest, str], None], *, is_take: bool
     ) -> list[Write]:
         ordered = sorted(partitions)
         writes = []
@@ -264,7 +267,7 @@ class ZooKeeperSession:
             batch.check(self._member_path, -1)
             for partition in part:
                 add(batch, self._path(partition))
-            writes.append(Write(part, batch.commit_async()))
+            writes.append(Write(part, batch.commit_async(), is_take=is_take))
         return writes
 
     def _path(self, partition: int) -> str:

@@ -14,14 +14,17 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from time import monotonic
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, NoNodeError
+from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol import states
 
 from beatshard.coordination.coordinator import CoordinationError
 from beatshard.coordination.zookeeper import ZooKeeperCoordinator
+from beatshard.coordination.zookeeper_session import Write, ZooKeeperSession
 from tests.support.paths import ROOT
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
@@ -328,11 +331,11 @@ def test_write_with_a_lost_response_is_verified(
         assert session is not None
         send = session._write
 
-        def send_and_lose(partitions: Any, add: Any) -> Any:
+        def send_and_lose(partitions: Any, add: Any, **options: Any) -> Any:
             if not partitions:
                 return []
             relay.swallow_answers = True
-            writes = send(partitions, add)
+            writes = send(partitions, add, **options)
             assert relay.swallowed.wait(PATIENCE), "the answer must have been on its way"
             relay.swallow_answers = False
             relay.cut()
@@ -351,6 +354,23 @@ def test_write_with_a_lost_response_is_verified(
         finally:
             admin.stop()
             admin.close()
+
+
+def test_slow_node_takes_all_partitions(zookeeper: str, make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each response comes after the deadline of its round, and no round has the time to read owner nodes."""
+    late: set[Write] = set()
+    done = Write.done
+
+    def done_late(write: Write, deadline: float) -> bool:
+        is_first_look = write not in late
+        late.add(write)
+        return done(write, deadline) and not is_first_look
+
+    monkeypatch.setattr(Write, "done", done_late)
+    monkeypatch.setattr(ZooKeeperSession, "owned_by", Mock(side_effect=KazooTimeoutError))
+    member = make(zookeeper)
+    drive([member], settled([member]))
+    assert len(member.held()) == PARTITIONS
 
 
 def test_member_rejoins_after_its_node_is_removed(zookeeper: str, make: Make) -> None:
