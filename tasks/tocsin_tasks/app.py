@@ -135,6 +135,8 @@ def make_app(
     if settings.release and ACTIVITY in kinds:
         pools = [release_pool(pool, settings.release) for pool in settings.pool_names]
         names += consumed(tiers, pools, settings.queue_spread, (WORKFLOW, ACTIVITY))
+    if beat is None:  # otherwise its node has warned
+        topology.warn_if_unverified(settings)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.beat = beat
@@ -193,11 +195,15 @@ def _run(*_: object) -> None:
 def _configuration(settings: Settings, queues: list[str]) -> dict[str, Any]:
     # In random order, so that the workers spread over the brokers.
     urls = sample(settings.broker_urls, len(settings.broker_urls))
+    connect_seconds = topology.connect_timeout(settings)
     configuration: dict[str, Any] = {
         "broker_url": urls,
         "broker_heartbeat": topology.HEARTBEAT,
-        "broker_connection_timeout": topology.CONNECT,
-        "broker_transport_options": {**topology.transport_options(urls[0]), **settings.broker_options},
+        "broker_connection_timeout": connect_seconds,
+        "broker_transport_options": {
+            **topology.transport_options(urls[0], connect_seconds),
+            **settings.broker_options,
+        },
         "broker_use_ssl": topology.tls_options(settings, urls[0]) or None,
         "broker_connection_retry": True,
         "broker_connection_retry_on_startup": True,

@@ -17,6 +17,7 @@ from redis import Redis
 
 from beatshard.delayed.broker import BATCH_BYTES, BATCH_SIZE, NO_QUEUE, Broker, Refusal
 from beatshard.delayed.envelope import CONTENT_TYPE, TaskMessage
+from tocsin.config import topology
 
 _READ = """
 local items, size = {}, 0
@@ -62,6 +63,8 @@ class RedisBroker(Broker):
 
     def read(self, queue: str) -> list[bytes]:
         self._last_read = self._redis.eval(_READ, 1, self._prefix + queue, BATCH_SIZE, BATCH_BYTES)
+        if not self._last_read:  # a former primary may no longer receive the new one's data
+            self.check_writable()
         return [_body(item) for item in self._last_read]
 
     def settle(self, queue: str, postponed: Sequence[bytes]) -> None:
@@ -77,7 +80,7 @@ class RedisBroker(Broker):
             self._redis.lpush(self._prefix + queue, *(item for _, item in self._routed))
 
     def check_writable(self) -> None:
-        self._redis.ping()
+        topology.check_redis_primary(self._channel)
 
     def publish(self, messages: Mapping[int, TaskMessage]) -> Iterator[tuple[int, Refusal | None]]:
         pipeline = self._redis.pipeline(transaction=False)

@@ -681,6 +681,8 @@ def _settings_with_file_form() -> list[str]:
 
 
 _BROKER_PARAMETERS = frozenset({"heartbeat", "connect_timeout", "login_method", "failover_strategy"})
+# Removed from the URLs, because kombu would pass the text to the socket, and ignores it for Redis.
+_CONNECT_TIMEOUT = re.compile(r"(?<=[?&])connect_timeout=([^&;]*)&?")
 
 
 def parse_brokers(text: str) -> list[str]:
@@ -702,7 +704,21 @@ def parse_brokers(text: str) -> list[str]:
                     f"unknown parameter {name} in the broker's URL; set TLS options in TOCSIN_BROKER_TLS, others in "
                     "TOCSIN_BROKER_OPTIONS"
                 )
-    return urls
+    connect_timeout_in(text)
+    return [
+        _CONNECT_TIMEOUT.sub("", url).rstrip("?&") if _CONNECT_TIMEOUT.search(url) else url for url in urls
+    ]
+
+
+def connect_timeout_in(broker_urls: str) -> float | None:
+    """Return the seconds of the first `connect_timeout` in the URLs of brokers. Raises ValueError."""
+    if (match := _CONNECT_TIMEOUT.search(broker_urls)) is None:
+        return None
+    if not re.fullmatch(r"\d{1,4}(\.\d+)?", seconds := match[1].strip()) or not float(seconds):
+        raise ValueError(
+            f"connect_timeout={seconds} is not valid; write the seconds, such as connect_timeout=10"
+        )
+    return float(seconds)
 
 
 def load(**overrides: object) -> Settings:

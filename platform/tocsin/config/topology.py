@@ -17,7 +17,7 @@ import uuid
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 from amqp import Message
 from amqp.exceptions import AccessRefused, ChannelError, NotFound, PreconditionFailed
@@ -25,13 +25,25 @@ from kombu.connection import Connection
 from kombu.entity import Exchange, Queue
 
 from tocsin.config.queues import DEAD, QUEUES, dead_arguments, is_amqp, queue_arguments
-from tocsin.config.settings import Settings
+from tocsin.config.settings import Settings, connect_timeout_in
 
 log = logging.getLogger(__name__)
 HEARTBEAT = 5  # seconds between two heartbeats; the connection is closed after twice that without one
 CONNECT = 4.0  # seconds for the connection and for each step of the handshake
 _IO_TIMEOUT = 10.0  # maximum seconds for one read or write
 REDIS = ("redis", "sentinel")  # URL schemes of Redis, Valkey and their sentinels begin with these
+VERIFY_FIX = (
+    "add ?ssl_cert_reqs=required&ssl_check_hostname=true to the broker's URL, and &ssl_ca_certs=FILE for a private"
+    " authority; ssl_cert_reqs=none accepts any certificate without this warning"
+)
+_CERT_REQS = (
+    "required",
+    "optional",
+    "none",
+    "CERT_REQUIRED",
+    "CERT_OPTIONAL",
+    "CERT_NONE",
+)  # kombu's spellings
 _KEEPALIVE = {
     "TCP_USER_TIMEOUT": int(_IO_TIMEOUT * 1000),  # milliseconds
     "TCP_KEEPIDLE": 5,  # seconds
@@ -54,10 +66,15 @@ class _TlsOptions(dict[str, Any]):
 def connection_arguments(settings: Settings, url: str) -> dict[str, Any]:
     """Return the arguments of kombu's `Connection` to this broker: timeouts, and the operator's options."""
     return {
-        "connect_timeout": CONNECT,
-        "transport_options": {**transport_options(url), **settings.broker_options},
+        "connect_timeout": connect_timeout(settings),
+        "transport_options": {**transport_options(url, connect_timeout(settings)), **settings.broker_options},
         **({"ssl": tls} if (tls := tls_options(settings, url)) else {}),
     }
+
+
+def connect_timeout(settings: Settings) -> float:
+    """Return the seconds for connecting to the broker: `connect_timeout` of its URL, or the default."""
+    return connect_timeout_in(settings.broker_url) or CONNECT
 
 
 def connection(settings: Settings, url: str) -> Any:
@@ -76,12 +93,40 @@ def tls_options(settings: Settings, url: str) -> dict[str, Any]:
     return dict(settings.broker_tls)
 
 
-def transport_options(broker_url: str) -> dict[str, Any]:
+def is_unverified(settings: Settings) -> bool:
+    """Return whether kombu accepts any certificate of Redis although the user has not chosen that.
+
+    Options in the URL replace those of TOCSIN_BROKER_TLS, and with any option redis-py verifies by default.
+    """
+    for url in settings.broker_urls:
+        options = {name: value for name, value in parse_qsl(urlsplit(url).query) if name.startswith("ssl_")}
+        is_misspelt = options.get("ssl_cert_reqs", "none") not in _CERT_REQS
+        if url.startswith("rediss:") and (is_misspelt or not (options or settings.broker_tls)):
+            return True
+    return False
+
+
+def warn_if_unverified(settings: Settings) -> None:
+    """Log a warning if the certificate of Redis is not verified."""
+    if is_unverified(settings):
+        log.warning("broker_unverified: the certificate of Redis is not verified; %s", VERIFY_FIX)
+
+
+def check_redis_primary(channel: Any) -> None:
+    """Raise redis-py's ReadOnlyError if the server of a kombu channel is a replica.
+
+    After a failover the former primary keeps its connections and answers pings. The command changes nothing, and
+    needs no right that kombu does not need.
+    """
+    channel.client.srem(channel.keyprefix_queue % "tocsin", "")
+
+
+def transport_options(broker_url: str, connect_seconds: float = CONNECT) -> dict[str, Any]:
     """Return timeouts and keepalives of a connection to RabbitMQ or Redis; nothing for another broker."""
     if broker_url.startswith(REDIS):
         return {
             "socket_timeout": _IO_TIMEOUT,
-            "socket_connect_timeout": CONNECT,
+            "socket_connect_timeout": connect_seconds,
             "socket_keepalive": True,
             "health_check_interval": int(_IO_TIMEOUT),
         }

@@ -102,12 +102,12 @@ def has_queue(producer: Producer, name: str) -> bool:
 
 
 def _check_broker(producer: Producer) -> None:
-    """Wait for a response: of RabbitMQ to a message without a queue, of Redis to a ping.
+    """Wait for a response: of RabbitMQ to a message without a queue, of Redis to a write.
 
     Other brokers are skipped.
     """
     if producer.connection.transport.driver_type == "redis":
-        producer.channel.client.ping()
+        topology.check_redis_primary(producer.channel)
     if not speaks_amqp(producer):
         return
     connection = producer.channel.connection  # py-amqp's

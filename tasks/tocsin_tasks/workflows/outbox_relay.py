@@ -19,6 +19,7 @@ from tocsin.client import Client, RefusedError
 from tocsin.client.outbox import Sender
 from tocsin.config.settings import Settings
 from tocsin.store.shards.connections import backend_pid
+from tocsin.store.shards.session import unset_in
 from tocsin.store.shards.watchdog import Watch, WatchedConnection
 from tocsin.transactions import Database, adapt
 
@@ -61,7 +62,7 @@ def _run(settings: Settings) -> None:
     url = re.sub(r"^postgresql\+\w+:", "postgresql:", settings.outbox_url)
     while True:
         try:
-            connection = WatchedConnection.connect(url, autocommit=True, **_TIMEOUTS)  # type: ignore[arg-type]
+            connection = WatchedConnection.connect(url, autocommit=True, **unset_in(url, _TIMEOUTS))
             with connection, Client() as client:
                 connection.prepare_threshold = None  # for PgBouncer
                 connection.watch = Watch(connection, url)

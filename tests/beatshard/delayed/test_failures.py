@@ -10,13 +10,17 @@ from datetime import UTC, datetime
 from functools import partial
 
 import pytest
+from redis import Redis
 
 from tests.beatshard.delayed.conftest import DAY, SIGNAL, Shop, platform_on
 from tests.support.command_line import tocsin
 from tests.support.databases import scalar
 from tests.support.patience import eventually
 from tests.support.platform import Platform
+from tests.support.ports import reserve_port
 from tests.support.rabbitmq import RabbitNode
+from tests.support.relay import Relay
+from tocsin.embedded import EmbeddedBroker
 from tocsin.store.delayed import partition_of_task
 from tocsin.store.shards import connect
 
@@ -280,3 +284,25 @@ def test_task_runs_once_past_the_timeouts_of_the_broker(request, kind, database_
         )
         assert (runs[60], lost_channel[60]) == (1, False)
         assert runs[None] > 1 if kind == "redis" else lost_channel[None]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_following", [True, False])
+def test_tasks_are_sent_after_a_failover_of_redis(database_url: str, is_following: bool):
+    """The former primary keeps its connections, as a replica of the new one or of none."""
+    with EmbeddedBroker() as old, EmbeddedBroker() as new, Relay(old.port) as address, ExitStack() as stack:
+        platform = stack.enter_context(Platform(database_url, f"redis://127.0.0.1:{address.port}/0"))
+        platform.database.execute(SIGNAL)
+        platform.node()
+        platform.worker()
+        job = platform.create("sender", "", task={"celery": {"name": "same", "queue": "jobs"}})
+        for broker in (old, new):
+            platform.broker_url = broker.url
+            shop = Shop(platform, stack)
+            shop.wait_for(send(shop, 1, 0.1)[0], "sent")
+            run = platform.wait_for_end(platform.trigger(job))
+            assert (run["status"], run["attempt"]) == ("succeeded", 1)
+            assert len(shop.take(1)) == len(shop.take(1, "jobs")) == 1
+            address.lead_to(new.port)
+            with Redis(port=old.port) as former_primary:
+                former_primary.replicaof("127.0.0.1", new.port if is_following else reserve_port())

@@ -1,4 +1,4 @@
-"""Settings of a connection: those that all statements require, and those that tune one kind of work. Pure.
+"""Settings of a connection: those that all statements require, and those that tune one kind of work.
 
 An administrator may have changed a required setting for the server, the database or the role. A new connection reads
 which ones differ. A direct connection sets everything once. Behind a pooler in transaction mode that would change a
@@ -7,6 +7,7 @@ session of another client, so they are made in each transaction, except those th
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -68,9 +69,17 @@ def parse_url(url: str, application_name: str) -> tuple[str, str | None]:
     parameters = conninfo_to_dict(libpq_url(url))
     options = str(parameters.pop("options", ""))
     schemas = _SEARCH_PATH.findall(options)
-    own = {"application_name": application_name, "client_encoding": "UTF8", **TCP}
+    own: dict[str, Any] = {"application_name": application_name, "client_encoding": "UTF8"}
     own["options"] = _SEARCH_PATH.sub("", options).strip() or None
-    return make_conninfo("", **{**parameters, **own}), schemas[-1] if schemas else None
+    return make_conninfo("", **{**unset_in(url, TCP), **parameters, **own}), schemas[-1] if schemas else None
+
+
+def unset_in(url: str, defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of libpq's parameters that the user has set neither in the URL nor in the environment."""
+    chosen = set(conninfo_to_dict(libpq_url(url)))
+    if os.environ.get("PGCONNECT_TIMEOUT"):
+        chosen.add("connect_timeout")
+    return {name: value for name, value in defaults.items() if name not in chosen}
 
 
 def inspection_sql(url: str) -> bytes:

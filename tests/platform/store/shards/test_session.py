@@ -98,3 +98,14 @@ def test_reload_of_the_configuration_does_not_change_an_open_session(database_ur
         finally:
             admin.execute("ALTER SYSTEM RESET default_transaction_isolation")
             admin.execute("SELECT pg_reload_conf()")
+
+
+def test_timeouts_of_the_user_replace_the_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
+    def parameters(query: str) -> list:
+        values = conninfo_to_dict(parse_url(f"postgresql://db/tocsin{query}", "tocsin")[0])
+        return [values.get(name) for name in ("connect_timeout", "tcp_user_timeout")]
+
+    assert parameters("") == ["5", "10000"]
+    assert parameters("?connect_timeout=30&tcp_user_timeout=0") == ["30", "0"]
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", "30")
+    assert parameters("") == [None, "10000"]

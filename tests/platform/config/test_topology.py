@@ -1,0 +1,55 @@
+"""Options of connections to the broker."""
+
+from __future__ import annotations
+
+import pytest
+from kombu.pidbox import Mailbox
+
+from tocsin.config import topology
+from tocsin.config.settings import Settings
+from tocsin_tasks.app import make_app
+
+_WARNING = "broker_unverified"
+
+
+@pytest.mark.parametrize(
+    ("url", "tls", "is_warned"),
+    [
+        ("rediss://broker/0", {}, True),
+        ("rediss://broker/0?ssl_cert_reqs=require", {}, True),
+        ("rediss://a/0?ssl_cert_reqs=required;rediss://b/0", {}, True),
+        ("rediss://broker/0?ssl_cert_reqs=required", {}, False),
+        ("rediss://broker/0?ssl_cert_reqs=none", {}, False),
+        ("rediss://broker/0", {"ssl_ca_certs": "/etc/ca.pem"}, False),
+        ("redis://broker/0", {}, False),
+    ],
+)
+def test_worker_warns_unless_the_user_has_decided_on_verification(url, tls, is_warned, caplog) -> None:
+    make_app(Settings(broker_url=url, broker_tls=tls))
+    assert (_WARNING in caplog.text) is is_warned
+
+
+@pytest.mark.parametrize(
+    "url", ["amqp://broker//?connect_timeout=9&heartbeat=7", "redis://broker/0?connect_timeout=9"]
+)
+def test_connect_timeout_of_the_url_applies(url: str) -> None:
+    settings = Settings(broker_url=url)
+    for connection in (
+        topology.connection(settings, settings.broker_urls[0]),
+        make_app(settings).connection_for_read(),
+    ):
+        assert (
+            connection.connect_timeout == connection.transport_options.get("socket_connect_timeout", 9) == 9
+        )
+
+
+@pytest.mark.parametrize("value", ["10s", "0", ""])
+def test_connect_timeout_must_be_seconds(value: str) -> None:
+    with pytest.raises(ValueError, match="write the seconds"):
+        Settings(broker_url=f"amqp://broker//?connect_timeout={value}")
+
+
+def test_control_queue_is_exclusive_with_the_default_of_celery_5_6() -> None:
+    mailbox: Mailbox = make_app(Settings(broker_url="amqp://broker//")).control.mailbox
+    mailbox.queue_exclusive = False
+    assert mailbox.get_queue("worker").exclusive
