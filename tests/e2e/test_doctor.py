@@ -21,6 +21,7 @@ import pytest
 from beatshard.coordination.zookeeper import ZooKeeperCoordinator
 from tests.support.command_line import tocsin
 from tests.support.databases import Databases, role_without_tables
+from tests.support.paths import APPS
 from tests.support.pgbouncer import PgBouncer
 from tests.support.platform import Platform
 from tests.support.processes import Process
@@ -28,7 +29,7 @@ from tests.support.rabbitmq import RabbitNode
 from tests.support.services import FAKETIME
 from tests.support.table import Table, publisher
 from tests.support.zookeeper import ZooKeeperServer
-from tocsin import __version__
+from tocsin import Client, __version__
 from tocsin.config import topology
 from tocsin.config.coordinator_address import parse_coordinator
 from tocsin.config.queues import DEAD
@@ -357,6 +358,30 @@ def dead_runs(cluster: Cluster) -> Planted:
 
 
 @contextmanager
+def upstream_missing(cluster: Cluster) -> Planted:
+    platform = cluster.platform
+    platform.create("extract", f"http://{NOWHERE}/", **CHEAP)
+    job = platform.create("load", f"http://{NOWHERE}/", after="extract", **CHEAP)
+    platform.client.delete("/jobs/name:extract?force=true").raise_for_status()
+    yield {}, "extract (for load of default)"
+    platform.client.delete(f"/jobs/{job}").raise_for_status()
+
+
+@contextmanager
+def workflows_stuck(cluster: Cluster) -> Planted:
+    platform = cluster.platform
+    worker = platform.worker(TOCSIN_WORKFLOWS="workflows.stuck", PYTHONPATH=str(APPS))
+    with Client(str(platform.client.base_url)) as client:
+        workflow = client.start_workflow("workflows.stuck.onboard", "acme", id="onboard-acme")
+        platform.wait(lambda: platform.client.get("/workflows?stuck=true").json()["items"])
+        yield {}, "of team default: onboard-acme"
+        workflow.cancel()
+        platform.wait(lambda: not cluster.sql.execute("SELECT FROM live_runs").rowcount)
+    platform.client.delete("/jobs/name:onboard-acme").raise_for_status()
+    assert worker.terminate() == 0
+
+
+@contextmanager
 def dead_messages(cluster: Cluster) -> Planted:
     publisher(cluster.broker_url)("run_nonsense")
     items = cluster.platform.wait(lambda: cluster.platform.client.get("/dead-messages").json()["items"])
@@ -513,6 +538,11 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     "runs_waiting": runs_waiting,
     "runs_held": runs_held,
     "dead_runs": dead_runs,
+    "upstream_missing": upstream_missing,
+    "workflows_stuck": workflows_stuck,
+    "broker_unverified": lambda _: setting(
+        "TOCSIN_DELAYED_BROKER_URL", f"rediss://{NOWHERE}/0", "ssl_cert_reqs"
+    ),
     "dead_messages": dead_messages,
     "secret_keys_differ": secret_keys_differ,
     "coordinator_refused": coordinator_refused,
@@ -650,7 +680,8 @@ def test_clock_that_is_wrong(cluster: Cluster) -> None:
 
 
 def test_every_kind_of_finding_is_planted() -> None:
-    assert {*FAULTS, "direct_url_missing", "clock_skew"} == set(KINDS)
+    of_private_servers = {"archive_failing", "disk_full"}  # tests/platform/diagnosis/test_storage.py
+    assert {*FAULTS, "direct_url_missing", "clock_skew", *of_private_servers} == set(KINDS)
 
 
 @pytest.mark.slow

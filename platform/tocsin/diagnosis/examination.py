@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from tocsin.config.settings import Settings
-from tocsin.diagnosis import databases
+from tocsin.diagnosis import databases, storage
 from tocsin.diagnosis.cluster import Cluster, open_broker, open_databases
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.store.shards.connections import transaction
@@ -28,7 +28,7 @@ def examine(settings: Settings, checks: Iterable[Check]) -> Iterator[Finding]:
             yield from _run(check.__name__, partial(check, cluster))
         for shard, conn in cluster.databases.items():
             part = databases.Part(conn, shard, settings)
-            for check_database in databases.CHECKS:
+            for check_database in (*storage.CHECKS, *databases.CHECKS):
                 name = f"{check_database.__name__} of shard {shard.name}"
                 yield from _run(name, partial(_in_transaction, check_database, part))
 

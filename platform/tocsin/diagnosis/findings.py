@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from tocsin.store.shards import first_shard
-from tocsin.store.shards.connections import DIRECT_URL_FIX
+from tocsin.store.shards.connections import DIRECT_URL_FIX, DISK_FULL_FIX
 
 
 class Level(StrEnum):
@@ -73,6 +73,12 @@ KINDS: dict[str, Kind] = {
     "slot_unread": Kind(
         W, "start its consumer, or drop the slot with SELECT pg_drop_replication_slot('{slot}')"
     ),
+    "archive_failing": Kind(
+        E,
+        "search the server's log for `archive command`, and fix it; until then nothing newer can be restored, and"
+        " the log fills the disk",
+    ),
+    "disk_full": Kind(E, DISK_FULL_FIX),
     "locks_held": Kind(E, "wait until it finishes, or end it with SELECT pg_terminate_backend({pid})"),
     "triggers_overdue": Kind(
         E, "search the logs of the nodes for shard_failed or publisher_blocked, and check pg_locks"
@@ -91,6 +97,10 @@ KINDS: dict[str, Kind] = {
         N,
         "if this is not intended, cancel stuck runs or increase the limit (`concurrency`, or TOCSIN_POLICY_FILE)",
     ),
+    "workflows_stuck": Kind(
+        W, "see what they wait for with `tocsin workflow list --stuck`, with a token of that team"
+    ),
+    "upstream_missing": Kind(W, "create these jobs, or remove them from `after`"),
     "dead_runs": Kind(W, "review them with `tocsin failure list`, then retry or dismiss them"),
     "notices_undelivered": Kind(
         W,
@@ -130,6 +140,7 @@ KINDS: dict[str, Kind] = {
         "run rabbitmqctl set_permissions -p '{vhost}' '{user}'"
         " '^(tocsin[.@]|celery).*' '.*' '^(tocsin[.@]|celery).*'",
     ),
+    "broker_unverified": Kind(W, "{remedy}"),
     "broker_old": Kind(E, "upgrade the server to RabbitMQ {wanted} or newer"),
     "broker_blocked": Kind(
         E, "free disk space or memory on the broker's machines; `rabbitmq-diagnostics alarms` shows the cause"

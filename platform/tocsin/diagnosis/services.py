@@ -8,6 +8,7 @@ from datetime import timedelta
 from tocsin import __version__
 from tocsin.config import topology
 from tocsin.config.queues import DEAD, QUEUES, is_amqp
+from tocsin.diagnosis import waiting_work
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.access import EXPIRES_SOON
@@ -97,6 +98,17 @@ def broker(cluster: Cluster) -> Iterator[Finding]:
         yield finding("broker_blocked", f"the broker accepts no messages: {reason}")
 
 
+def broker_certificate(cluster: Cluster) -> Iterator[Finding]:
+    """Check that the certificate of Redis is verified, unless the user has chosen otherwise."""
+    brokers = {"TOCSIN_BROKER_URL": cluster.settings}
+    if url := cluster.settings.delayed_broker_url:
+        brokers["TOCSIN_DELAYED_BROKER_URL"] = cluster.settings.with_broker(url)
+    for name, settings in brokers.items():
+        if topology.is_unverified(settings):
+            detail = f"{name} accepts any certificate of Redis"
+            yield finding("broker_unverified", detail, remedy=topology.VERIFY_FIX)
+
+
 def queues(cluster: Cluster) -> Iterator[Finding]:
     """Check that the default queues exist with the arguments that nodes and workers declare."""
     url = cluster.settings.broker_urls[0]
@@ -170,8 +182,11 @@ CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
     lost,
     versions,
     broker,
+    broker_certificate,
     queues,
     served,
     unserved_releases,
+    waiting_work.stuck_workflows,
+    waiting_work.upstream_jobs,
     tokens,
 )

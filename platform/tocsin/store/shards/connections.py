@@ -38,6 +38,10 @@ DIRECT_URL_FIX = (
 DIALECT = "postgresql+psycopg://"
 _NEW = "tocsin_new"  # key in a pooled connection's info, until its first use
 ABSENT = re.compile(r'database "(.+?)" does not exist')
+DISK_FULL_FIX = "enlarge the disk of the database server, or free space on it; never delete files in pg_wal"
+_RECOVERING = re.compile(
+    r"the database system is (in recovery mode|starting up|not yet accepting connections)"
+)
 _NO_TABLE = re.compile(r'relation ".+" does not exist')
 _WRONG_USER = re.compile(r'authentication failed|role ".+" does not exist|no password supplied')
 
@@ -117,6 +121,10 @@ def remedy(reason: str) -> str:
         )
     if capacity.is_refusal(reason):
         return "end idle sessions or raise the limit of connections; `tocsin help scaling` shows what tocsin needs"
+    if "No space left on device" in reason:
+        return DISK_FULL_FIX
+    if _RECOVERING.search(reason):
+        return "wait for the server's recovery; if that repeats, read its log and check for a full disk"
     if _WRONG_USER.search(reason):
         return "correct the user and the password in TOCSIN_DATABASE_URL"
     if "permission denied for" in reason:

@@ -1,0 +1,73 @@
+"""Checks for jobs and workflows that wait for a person. They are left out unless all shards work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from tocsin.diagnosis.cluster import Cluster
+from tocsin.diagnosis.findings import Finding, finding
+from tocsin.ids import partition_of_name
+from tocsin.store.shards.arrays import array
+from tocsin.store.workflows import listing, waits
+
+_MAX_NAMED = 5  # in one finding
+_MAX_TEAMS = 10
+_MAX_UPSTREAM_JOBS = 100_000  # of one shard
+# Index: runs_workflows, runs_queued, jobs_pkey. A superset: the list of workflows decides.
+_TEAMS = f"""
+SELECT DISTINCT j.namespace FROM (
+    SELECT partition_id, job_id FROM live_runs WHERE {waits.IS_STUCK_SQL}
+    UNION SELECT partition_id, job_id FROM ({waits.queued_runs_sql("SELECT partition_id FROM partitions")}) runs
+    WHERE {waits.is_unserved_sql("%s")}
+) r JOIN jobs j USING (partition_id, job_id)
+"""
+# Index: upstream_uses_name, jobs_pkey.
+_UPSTREAM_JOBS = f"""
+SELECT u.namespace, u.name, min(j.name) FROM upstream_uses u JOIN jobs j USING (partition_id, job_id)
+WHERE j.deleted_at IS NULL AND NOT j.paused GROUP BY 1, 2 LIMIT {_MAX_UPSTREAM_JOBS}
+"""
+# Index: jobs_name.
+_EXISTING = """
+SELECT namespace, name FROM unnest(%s::int2[], %s::text[], %s::text[]) AS k (partition_id, namespace, name)
+JOIN jobs USING (partition_id, namespace, name) WHERE deleted_at IS NULL
+"""
+
+
+def _is_complete(cluster: Cluster) -> bool:
+    return len(cluster.databases) == len(cluster.settings.shards.shards)
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:_MAX_NAMED]) + (" and more" if len(names) > _MAX_NAMED else "")
+
+
+def stuck_workflows(cluster: Cluster) -> Iterator[Finding]:
+    """Check for the workflows that `tocsin workflow list --stuck` shows."""
+    if not _is_complete(cluster):
+        return
+    shards = cluster.settings.shards
+    served = waits.served_queues(shards)
+    arguments = (None if served is None else list(served),)
+    teams = {
+        team for conn in cluster.databases.values() for (team,) in conn.execute(_TEAMS.encode(), arguments)
+    }
+    for team in sorted(teams)[:_MAX_TEAMS]:
+        conditions = listing.WorkflowFilter(namespace=team, is_stuck=True)
+        if stuck := [item.workflow_id for item in listing.page(shards, conditions, None, _MAX_NAMED + 1)]:
+            yield finding("workflows_stuck", f"stuck workflows of team {team}: {_listed(stuck)}")
+
+
+def upstream_jobs(cluster: Cluster) -> Iterator[Finding]:
+    """Check for jobs that run after a job that does not exist."""
+    if not _is_complete(cluster):
+        return
+    connections = cluster.databases.values()
+    missing = {(team, name): job for conn in connections for team, name, job in conn.execute(_UPSTREAM_JOBS)}
+    for conn in connections:
+        partitions = array([partition_of_name(*key) for key in missing])
+        for key in conn.execute(
+            _EXISTING, (partitions, [key[0] for key in missing], [key[1] for key in missing])
+        ):
+            del missing[key]
+    if uses := [f"{name} (for {job} of {team})" for (team, name), job in sorted(missing.items())]:
+        yield finding("upstream_missing", f"upstream jobs do not exist: {_listed(uses)}")
