@@ -46,6 +46,7 @@ from beatshard.services.stalls import StallReporter
 from beatshard.services.sweeper import Sweeper
 from beatshard.services.trigger_listener import TriggerListener
 from tocsin.clock import monotonic
+from tocsin.config import topology
 from tocsin.config.coordinator_address import parse_auth
 from tocsin.config.queues import is_amqp
 from tocsin.config.settings import Settings, parse_address
@@ -138,6 +139,9 @@ class Node:
         self.state = StateReader(self.loops, settings)
         if settings.delayed_broker_url:
             app_broker = settings.with_broker(settings.delayed_broker_url)
+        topology.warn_if_unverified(settings)
+        if app_broker and app_broker.broker_urls != settings.broker_urls:
+            topology.warn_if_unverified(app_broker)
         delayed = (self.loops, self.coordinator, app_broker or settings)
         self._delayed_sender = Sender(*delayed, self.publisher)
         self.services: list[PeriodicService] = [
@@ -239,7 +243,11 @@ class Node:
 
     def readiness_problems(self) -> list[str]:
         """Return what this node waits for and cannot work without."""
-        missing = [f"shard {loop.shard.name} cannot be reached" for loop in self.loops if loop.down]
+        missing = [
+            f"shard {loop.shard.name} cannot be reached"
+            for loop in self.loops
+            if loop.down and not loop.is_empty_spare
+        ]
         missing += [
             f"shard {loop.shard.name} has not answered for {STUCK:.0f} s: a lock is held, or the server is overloaded"
             for loop in self.loops

@@ -32,10 +32,10 @@ def settings_or_fail(**overrides: Any) -> Settings:
 
 
 def await_schema(settings: Settings) -> None:
-    """Wait until every reachable shard has been migrated, and log a warning for each shard without tables."""
+    """Wait until every reachable shard except spares has been migrated, and log a warning for each one."""
     for shard in settings.shards.shards:
         is_logged = False
-        while _has_no_tables(shard):
+        while _has_no_tables(shard) and not shard.is_spare:
             if not is_logged:
                 logging.getLogger("tocsin").warning(
                     "schema_awaited shard=%s: the database has no tables; run `tocsin db upgrade`", shard.name

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.e2e import workflow_load
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
@@ -40,8 +41,9 @@ def test_maintenance_fires_nothing_and_misses_nothing(platform: Platform, receiv
     url = f"{receiver.url}/ok"
     jobs = [platform.create(f"tick-{number}", url, **EVERY_SECOND) for number in range(JOBS)]
     strict = platform.create("strict", url, **EVERY_SECOND, catchUp={"mode": "none", "window": "10s"})
+    orders = workflow_load.start(platform)
     node = platform.node()
-    platform.worker()
+    platform.worker(**workflow_load.environment())
     platform.wait(lambda: all(len(platform.runs(job)) >= 2 for job in (jobs[0], strict)))
 
     command(platform, "maintenance", "on", "--reason", "new disks")
@@ -59,6 +61,7 @@ def test_maintenance_fires_nothing_and_misses_nothing(platform: Platform, receiv
     assert platform.wait_for_end(by_hand)["status"] == "succeeded"
     back = platform.now()
     platform.wait(lambda: all(_latest(platform, job) > back for job in (*jobs, strict)))
+    workflow_load.judge(platform, orders)
 
     runs = platform.quiet(*jobs, strict)
     for job in jobs:

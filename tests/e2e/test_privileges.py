@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
+from tests.e2e import workflow_load
 from tests.e2e.witness import check_each_second_ran_once
 from tests.support.command_line import tocsin
 from tests.support.databases import Databases, libpq
@@ -127,10 +128,14 @@ def test_passwords_rotate_without_a_missed_run(
     with Platform(urls["TOCSIN_DATABASE_URL"], urls["TOCSIN_BROKER_URL"], watched=superuser) as platform:
 
         def start(users: Credentials) -> list[Process]:
-            return [platform.node(**users.node), platform.worker(**users.serving)]
+            return [
+                platform.node(**users.node),
+                platform.worker(**users.serving, **workflow_load.environment()),
+            ]
 
         processes = [*start(old), *start(old)]
         job = platform.create("each-second", f"{receiver.url}/ok", schedule={"every": "1s"})
+        orders = workflow_load.start(platform)
         receiver.wait_for(lambda request: request.path == "/ok", count=3)
         assert tocsin("doctor", **old.node) == (0, "", "no problems found\n")
 
@@ -148,6 +153,7 @@ def test_passwords_rotate_without_a_missed_run(
         receiver.wait_for_more(3)
 
         runs = platform.quiet(job)
+        workflow_load.judge(platform, orders)
         assert {run["status"] for run in runs} == {"succeeded"}
         check_each_second_ran_once(run["runId"] for run in runs)
         assert tocsin("doctor", **new.node) == (0, "", "no problems found\n")

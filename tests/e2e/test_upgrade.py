@@ -13,8 +13,10 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
+from tests.e2e import workflow_load
 from tests.e2e.witness import check_each_second_ran_once
 from tests.support.platform import Platform
+from tests.support.postgres import StockPostgres
 from tests.support.previous import THIS_RELEASE, unpack
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
@@ -76,13 +78,22 @@ def judge(receiver: Receiver, runs: list[dict[str, object]], failing: set[str], 
     check_each_second_ran_once(attempts.keys() - set(manual))
 
 
+@pytest.fixture
+def database(age: int, new_database: Callable[..., str]) -> Iterator[str]:
+    """Provide an empty database. With a year of days, 0.3.0 exhausts the default table of locks."""
+    if age < 365:
+        yield new_database(migrated=False)
+        return
+    with StockPostgres(settings={"max_locks_per_transaction": 512}) as server:
+        yield server.url
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("age", [30, pytest.param(365, marks=pytest.mark.long)])
 def test_upgrade_and_the_way_back_under_load(
-    new_database: Callable[..., str], rabbitmq_vhost: str, receiver: Receiver, age: int
+    database: str, rabbitmq_vhost: str, receiver: Receiver, age: int
 ) -> None:
     previous = unpack()
-    database = new_database(migrated=False)
     first = Process(
         [sys.executable, "-m", "tocsin_cli", "db", "upgrade"],
         env={**previous, "TOCSIN_DATABASE_URL": database},
@@ -92,7 +103,8 @@ def test_upgrade_and_the_way_back_under_load(
         days.ensure(conn, [days.today(conn) - timedelta(days=back) for back in range(age)])
 
     # A node of the previous release looks for other nodes only four times in its lease.
-    settings = {"TOCSIN_NODE_LEASE": "8", "TOCSIN_RETENTION_DAYS": str(age), **previous}
+    settings = {"TOCSIN_NODE_LEASE": "8", "TOCSIN_RETENTION_DAYS": str(age)}
+    settings |= workflow_load.environment(previous["PYTHONPATH"])
     with Platform(database, rabbitmq_vhost, **settings) as platform:
         old = [platform.api, platform.node(), platform.worker()]
         url, every = receiver.url, {"every": "1s"}
@@ -101,6 +113,7 @@ def test_upgrade_and_the_way_back_under_load(
         failing = {platform.create(f"flaky-{n}", f"{url}/status/503?times=1", **flaky) for n in range(2)}
         by_hand = platform.create("by-hand", f"{url}/ok")
         manual = Manual(platform, by_hand)
+        orders = workflow_load.start(platform)
 
         def start_old_run(hours: int) -> None:
             """Start a run on an old day; the triggers must keep its copy for either release."""
@@ -122,7 +135,7 @@ def test_upgrade_and_the_way_back_under_load(
             # The old worker executes this job's runs, because there is no other worker yet.
             young = platform.create("young", f"{url}/ok", schedule=every)
             platform.wait(lambda: platform.runs(young, status="succeeded"))
-            new.append(platform.worker(**THIS_RELEASE))
+            new.append(platform.worker(**workflow_load.environment()))
             start_old_run(2)
             receiver.wait_for_more(_CALLS)
             versions = platform.database.execute("SELECT count(DISTINCT version) FROM workers").fetchone()
@@ -143,5 +156,6 @@ def test_upgrade_and_the_way_back_under_load(
             receiver.wait_for_more(_CALLS)
         runs = platform.quiet(*jobs, *failing, young, by_hand)
         judge(receiver, runs, failing, manual.run_ids)
+        workflow_load.judge(platform, orders)
         assert platform.database.execute("SELECT * FROM old_live_runs").fetchall() == []
         print(f"{len(runs)} runs, {len(manual.run_ids)} by hand, missed 0, double 0")

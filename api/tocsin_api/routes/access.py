@@ -190,7 +190,7 @@ def _record(call: Call, conn: Connection, team: str, target: str) -> None:
     """Record the change in the audit logs of the caller's team and of the token's team."""
     change = call.audit_entry(target)
     teams = dict.fromkeys((call.namespace, team))
-    audit.note(conn, [(0, replace(change, namespace=name)) for name in teams])
+    audit.note(conn, [(audit.NO_PARTITION, replace(change, namespace=name)) for name in teams])
 
 
 def audit_events(call: Call) -> ApiResponse:

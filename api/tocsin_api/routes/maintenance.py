@@ -11,7 +11,7 @@ from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Flag
 from tocsin.store.cluster import maintenance_mode
 from tocsin.store.runs import backlog
-from tocsin.store.shards import transactions
+from tocsin.store.shards import spares, transactions
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiResponse, as_json, serialize
 
@@ -37,7 +37,9 @@ class MaintenanceOut(BaseModel):
 def read(call: Call) -> ApiResponse:
     """GET /maintenance"""
     maintenance = maintenance_mode.read(call.settings.shards)
-    active = sum(transactions.run(shard, _count_active) for shard in call.settings.shards.shards)
+    active = sum(
+        transactions.run(shard, _count_active) for shard in spares.without_empty(call.settings.shards)
+    )
     if maintenance is None:
         return as_json(serialize(MaintenanceOut, on=False, since=None, reason=None, active=active))
     return as_json(serialize(MaintenanceOut, maintenance, on=True, active=active))

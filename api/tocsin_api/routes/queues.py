@@ -14,7 +14,7 @@ from tocsin.model.responses import Out
 from tocsin.model.status import Tier
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import QueuedRuns, QueueGroup
-from tocsin.store.shards import transactions
+from tocsin.store.shards import spares, transactions
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, serialize
 
@@ -63,7 +63,7 @@ class QueuePage(BaseModel):
 
 def index(call: Call) -> ApiResponse:
     """GET /queues"""
-    shards, spread = call.settings.shards.shards, call.settings.queue_spread
+    shards, spread = spares.without_empty(call.settings.shards), call.settings.queue_spread
     parts = [(use, QueuedRuns()) for use in backlog.ALWAYS]
     for shard in shards:
         parts += transactions.run(shard, lambda conn: backlog.read_queued(transactions.driver(conn)))

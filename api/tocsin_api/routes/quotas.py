@@ -24,6 +24,7 @@ from tocsin.model.responses import Out
 from tocsin.security.operator_policy import OperatorPolicy
 from tocsin.store.access import usage
 from tocsin.store.jobs import JobRef
+from tocsin.store.shards import spares
 from tocsin_api.http.batching import MAX_WAITING
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
@@ -98,8 +99,10 @@ def read(call: Call) -> ApiResponse:
     quota = policy.quota_of(team)
     limits = quota.model_dump(mode="json")
     used = {
-        "jobs": usage.total(shards.shards, team, "jobs") if quota.jobs is not None else None,
-        "secrets": usage.total(shards.shards, team, "secrets") if quota.secrets is not None else None,
+        "jobs": usage.total(spares.without_empty(shards), team, "jobs") if quota.jobs is not None else None,
+        "secrets": usage.total(spares.without_empty(shards), team, "secrets")
+        if quota.secrets is not None
+        else None,
         "runsAtOnce": usage.live_runs(shards, team) if quota.runs_at_once is not None else None,
         "runsPerMinute": usage.started_runs(shards, team) if quota.runs_per_minute is not None else None,
         "readsPerMinute": REQUESTS.used(team, "read"),
@@ -117,7 +120,8 @@ def has_room(call: Call) -> bool:
     limit = call.settings.policy.quota_of(call.namespace).jobs
     return limit is None or (
         limit >= MAX_WAITING
-        and usage.total(call.settings.shards.shards, call.namespace, "jobs") + MAX_WAITING <= limit
+        and usage.total(spares.without_empty(call.settings.shards), call.namespace, "jobs") + MAX_WAITING
+        <= limit
     )
 
 
@@ -137,7 +141,7 @@ def within_quota(
     policy, team, shards = call.settings.policy, call.namespace, call.settings.shards
     if (limit := getattr(policy.quota_of(team), resource)) is None:
         return work
-    elsewhere = usage.total({*shards.shards} - {shards.shard_of(partition)}, team, resource)
+    elsewhere = usage.total({*spares.without_empty(shards)} - {shards.shard_of(partition)}, team, resource)
 
     def limited_work(conn: Connection) -> T:
         before = usage.count(conn, team, resource, lock=True) + elsewhere

@@ -18,7 +18,7 @@ from tocsin.model.duration import Document, Whole
 from tocsin.model.release import REFRESH_SECONDS, Release, Releases
 from tocsin.model.responses import Out
 from tocsin.store.cluster import releases
-from tocsin.store.shards import Shard, transactions
+from tocsin.store.shards import Shard, spares, transactions
 from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import driver
@@ -117,7 +117,7 @@ def _served(call: Call, registered: Releases) -> Release:
 def index(call: Call) -> ApiResponse:
     """GET /releases"""
     registered, counts = _registered(call), Counter[str]()
-    for shard in call.settings.shards.shards if registered.ranked else ():
+    for shard in spares.without_empty(call.settings.shards) if registered.ranked else ():
         for usage in transactions.run(shard, lambda conn: pins.usage(driver(conn), registered)):
             counts[usage.release] += usage.workflows
     items = []
@@ -148,7 +148,7 @@ async def activate(call: Call) -> ApiResponse:
         pins.free_unbegun(driver(conn), replaced, days)
 
     def free_unbegun() -> ApiResponse:
-        for shard in call.settings.shards.shards:
+        for shard in spares.without_empty(call.settings.shards):
             for days in transactions.run(shard, lambda conn: pins.unbegun_days(driver(conn), replaced)):
                 transactions.run(shard, partial(free_on_days, days=days))
         return index(call)

@@ -294,6 +294,8 @@ def _check_schema(settings: Settings) -> None:
             raise BeatError(f"shard {shard.name} cannot be reached: {reason}; {remedy(reason)}") from error
         except revisions.ForeignDatabaseError as error:
             raise BeatError(f"shard {shard.name}: {error}; {error.fix}") from error
+        if revision is None and shard.is_spare:
+            continue
         if revision is None or revision < revisions.head():
             raise BeatError(
                 f"shard {shard.name} has schema {revision or 'none'}, but {revisions.head()} is required: "

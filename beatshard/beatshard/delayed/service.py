@@ -121,7 +121,10 @@ class DelayedTaskService(PeriodicService):
             return 0, set()
         failed_shards: set[Shard] = set()
         postponed: list[bytes] = []
+        empty_spares = [loop.shard for loop in self._loops if loop.is_empty_spare]
         for shard, batch in split(messages, queue, self._settings).items():
+            if shard in empty_spares:
+                continue
             if shard not in self.reachable or not self.attempt(
                 f"shard {shard.name}", self._store, shard, batch
             ):

@@ -98,6 +98,7 @@ class ShardLoop:
         self._offset = 0.0  # database's epoch seconds minus this node's monotonic seconds
         self._next: dict[str, float] = dict.fromkeys(("look", "reap", "mark", "locations", "broken"), 0.0)
         self._down = self._halted = False
+        self.is_empty_spare = False  # it counts as down, but nothing waits for it
         self.failing = False  # the last round raised an exception
         self._looked_at = float("-inf")
         self._unclaimed: deque[Sequence[RunKey]] = deque()
@@ -166,14 +167,10 @@ class ShardLoop:
             note_progress()
             try:
                 self.run_once(monotonic())
-                pause, self._down, self.failing = 0.2, False, False
+                pause, self._down, self.failing, self.is_empty_spare = 0.2, False, False, False
             except Exception as error:
                 # A bug is handled like a database error: if this thread died, its partitions would stay blocked.
-                unreachable = self._down = isinstance(error, _UNREACHABLE)
-                self.failing = True
-                log.warning(
-                    "shard_failed shard=%s error=%s", self.shard.name, error, exc_info=not unreachable
-                )
+                self._note_failure(error)
                 self._forget()
                 self._stopping.wait(pause)
                 pause = min(pause * 2, _MAX_PAUSE)
@@ -189,6 +186,18 @@ class ShardLoop:
                 str(error).strip(),
             )
         self._forget()
+
+    def _note_failure(self, error: Exception) -> None:
+        was_empty = self.is_empty_spare
+        self.is_empty_spare = self.shard.is_spare and isinstance(error, psycopg.errors.UndefinedTable)
+        self._down, self.failing = self.is_empty_spare or isinstance(error, _UNREACHABLE), True
+        if not self.is_empty_spare:
+            log.warning("shard_failed shard=%s error=%s", self.shard.name, error, exc_info=not self._down)
+        elif not was_empty:
+            log.warning(
+                "schema_awaited shard=%s: the database has no tables; run `tocsin db upgrade`",
+                self.shard.name,
+            )
 
     def _forget(self) -> None:
         self._ownership.forget()

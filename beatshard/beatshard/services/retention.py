@@ -135,7 +135,7 @@ class Retention(PeriodicService):
 
     def _upstream_names(self) -> set[str]:
         names: set[str] = set()
-        for shard in self._settings.shards.shards:
+        for shard in (loop.shard for loop in self._loops if not loop.is_empty_spare):
             with connect(shard.url) as conn:
                 names.update(old_rows.upstream_names(conn))
         return names

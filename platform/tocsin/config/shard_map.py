@@ -50,6 +50,11 @@ class Shard:
         """Return the address for operations that a pooler does not support: LISTEN, session locks, migrations."""
         return self.direct_url or self.url
 
+    @property
+    def is_spare(self) -> bool:
+        """Return whether the settings give it neither partitions nor the data of the first shard."""
+        return self.name.startswith("spare")
+
     def partitions(self) -> frozenset[int]:
         """Return the partitions that the settings assign."""
         return frozenset(p for first, last in self.ranges for p in range(first, last + 1))

@@ -16,10 +16,11 @@ from sqlalchemy import Connection, func, select
 
 from tocsin.clock import to_micros
 from tocsin.store.schema.tables import audit_events
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 from tocsin.store.shards.arrays import json_text
 from tocsin.store.shards.transactions import database_now
 
+NO_PARTITION = -1  # for changes of tokens, which stay in the first shard when partitions move
 COLUMNS = "partition_id, event_id, at, namespace, actor, operation, target, request_id, reason, change"
 _NOTE = f"""
 INSERT INTO audit_events ({COLUMNS})
@@ -78,7 +79,7 @@ def page(shards: ShardMap, conditions: AuditFilter, before: UUID | None, limit: 
     if before is not None:
         statement = statement.where(audit_events.c.event_id < before)
     events: dict[UUID, Any] = {}
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         for row in transactions.run(shard, lambda conn: conn.execute(statement).all()):
             events[row.event_id] = row  # a partition that is being moved is in two shards
     return sorted(events.values(), key=lambda row: row.event_id, reverse=True)[:limit]

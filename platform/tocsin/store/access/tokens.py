@@ -82,7 +82,7 @@ def create_locally(
         change={"name": name, "role": str(role), "lastsSec": lasts.total_seconds()}
         | ({"allTeams": True} if all_teams else {}),
     )
-    audit.note(conn, [(0, change)])
+    audit.note(conn, [(audit.NO_PARTITION, change)])
     return text
 
 

@@ -10,7 +10,7 @@ from sqlalchemy import Connection, TextClause, text
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.jobs import JobRef
 from tocsin.store.schema.old_rows import ONE_OFF_SQL
-from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards import Shard, ShardMap, spares, transactions
 
 _OF_JOB = "o.partition_id = j.partition_id AND o.job_id = j.job_id"
 _AT = "(definition #>> '{schedule,at}')::timestamptz"
@@ -65,7 +65,7 @@ def counted_jobs(shards: ShardMap, team: str, refs: Sequence[JobRef]) -> int:
 
 def live_runs(shards: ShardMap, team: str) -> int:
     """Return the number of queued and running runs. Raises ShardUnavailableError."""
-    return _sum(shards.shards, _LIVE, {"team": team})
+    return _sum(spares.without_empty(shards), _LIVE, {"team": team})
 
 
 def started_runs(shards: ShardMap, team: str) -> int:

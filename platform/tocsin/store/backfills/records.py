@@ -23,7 +23,7 @@ from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema.tables import backfills, gaps, jobs, runs
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.workflows import messages
 
@@ -110,7 +110,7 @@ def page(
         statement = statement.where(backfills.c.backfill_id < before)
     statement = statement.order_by(backfills.c.backfill_id.desc()).limit(limit)
     rows: dict[UUID, Any] = {}
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         for row in transactions.run(shard, lambda conn: conn.execute(statement).all()):
             rows[row.backfill_id] = row  # a partition that is being moved is in two shards
     return sorted(rows.values(), key=lambda row: row.backfill_id, reverse=True)[:limit]

@@ -14,7 +14,7 @@ from sqlalchemy import Connection, Executable, func, select, text, update
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.schema.tables import shard_identity
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 
 # The window explains late runs, and excuses them from service levels.
 _END = text("""
@@ -38,7 +38,7 @@ class Halt:
 
 def read(shards: ShardMap) -> Halt | None:
     """Return the maintenance that is active in any shard, or None. Raises ShardUnavailableError."""
-    halts = [halt for shard in shards.shards if (halt := transactions.run(shard, _halt))]
+    halts = [halt for shard in spares.without_empty(shards) if (halt := transactions.run(shard, _halt))]
     return min(halts, key=lambda halt: halt.since, default=None)
 
 
@@ -56,7 +56,7 @@ def end(shards: ShardMap) -> None:
 def _everywhere(shards: ShardMap, statement: Executable) -> None:
     """Update every reachable shard, then raise if one was not; calling it again completes the change."""
     failed: ShardUnavailableError | None = None
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         try:
             transactions.run(shard, lambda conn: conn.execute(statement))
         except ShardUnavailableError as error:

@@ -33,7 +33,7 @@ from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
-from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards import Shard, ShardMap, spares, transactions
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.shards.wakeups import NOTIFY
@@ -98,7 +98,7 @@ def page(
 
         return list(read_each(conn, _day_groups(conn, run_filter), newest))
 
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         for row in transactions.run(shard, read):
             run = _dead_run(row)
             runs_found[run.key] = run  # a run that is being moved is in two shards
@@ -188,7 +188,7 @@ def count(shards: ShardMap, run_filter: Filter) -> int:
             total += part
         return total
 
-    return sum(transactions.run(shard, read) for shard in shards.shards)
+    return sum(transactions.run(shard, read) for shard in spares.without_empty(shards))
 
 
 def redrive(shards: ShardMap, run_filter: Filter) -> tuple[int, list[RunKey]]:
@@ -211,7 +211,9 @@ def redrive(shards: ShardMap, run_filter: Filter) -> tuple[int, list[RunKey]]:
         ]
         return len(candidates), _redrive(conn, shards, _forget(conn, keys))
 
-    return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards), list(live_runs.values())
+    return sum(_in_shard(shard, run_filter, batch) for shard in spares.without_empty(shards)), list(
+        live_runs.values()
+    )
 
 
 def repair_workflows(shards: ShardMap, run_filter: Filter) -> int:
@@ -238,7 +240,7 @@ def discard(shards: ShardMap, run_filter: Filter) -> int:
         keys = _keys(conn, statement)
         return len(keys), len(_forget(conn, keys))
 
-    return sum(_in_shard(shard, run_filter, batch) for shard in shards.shards)
+    return sum(_in_shard(shard, run_filter, batch) for shard in spares.without_empty(shards))
 
 
 def check_count(shards: ShardMap, run_filter: Filter, expected: int) -> None:

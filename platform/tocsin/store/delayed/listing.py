@@ -9,7 +9,7 @@ from typing import Any
 
 from tocsin.model.delayed_task import DelayedGroup, DelayedStatus
 from tocsin.store.delayed import partition_of_task, sql
-from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards import Shard, ShardMap, spares, transactions
 from tocsin.store.shards.connections import named_rows
 
 _COLUMNS = (
@@ -57,7 +57,7 @@ class DelayedFilter:
     def shards_in(self, shards: ShardMap) -> Sequence[Shard]:
         """Return the shards that can have matching tasks, so that an outage of another one does not matter."""
         if not self.task_ids:
-            return shards.shards
+            return spares.without_empty(shards)
         by_shard = shards.group(self.arguments["partitions"])
         for shard in by_shard:
             transactions.refresh(shards, shard)

@@ -15,7 +15,7 @@ from tocsin.errors import ConflictError, InvalidError, Problem
 from tocsin.ids import partition_of_name
 from tocsin.store.jobs.records import JobRef, matching
 from tocsin.store.schema.tables import jobs, upstream_uses
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 
 _MAX_EXAMINED_JOBS = 200  # jobs examined in the search for a circle
 _MAX_NAMED_JOBS = 5
@@ -46,7 +46,7 @@ def check_unused(
         .limit(_MAX_EXAMINED_JOBS)
     )
     uses = {(job, upstream) for job, after in changed.items() for upstream in after if upstream in names}
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         uses |= {
             (job, upstream)
             for job, upstream in transactions.run(shard, lambda conn: conn.execute(statement).all())

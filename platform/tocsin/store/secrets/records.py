@@ -17,7 +17,7 @@ from tocsin.errors import NotFoundError
 from tocsin.ids import partition_of_name
 from tocsin.security.envelope import Keyring, SealedValue
 from tocsin.store.schema.tables import secrets
-from tocsin.store.shards import Shard, ShardMap, transactions
+from tocsin.store.shards import Shard, ShardMap, spares, transactions
 
 REWRAP_BATCH = 200  # rows locked in one transaction
 
@@ -84,7 +84,7 @@ def listing(shards: ShardMap, namespace: str) -> list[Secret]:
     """
     statement = select(*_PUBLIC).where(secrets.c.namespace == namespace)
     secrets_by_name: dict[str, Secret] = {}
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         for row in transactions.run(shard, lambda conn: conn.execute(statement).all()):
             secret = _secret(row)
             if secret.name not in secrets_by_name or secret.version > secrets_by_name[secret.name].version:
@@ -98,7 +98,7 @@ def rewrap(shards: ShardMap, keys: Keyring) -> int:
     Each batch is a transaction; finished batches stay done when a later one fails. Raises SecretKeyError for a secret
     that no available key can decrypt, ShardUnavailableError.
     """
-    return sum(_rewrap_shard(shard, keys) for shard in shards.shards)
+    return sum(_rewrap_shard(shard, keys) for shard in spares.without_empty(shards))
 
 
 def _rewrap_shard(shard: Shard, keys: Keyring) -> int:

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, and_, select
 from tocsin.errors import ConflictError
 from tocsin.ids import partition_of
 from tocsin.store.schema.tables import jobs, secret_uses
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 
 NAMED_USERS = 5  # number of jobs listed in the error when a secret is in use
 
@@ -31,7 +31,7 @@ def users(shards: ShardMap, namespace: str, name: str) -> list[str]:
     )
     names = {
         str(job)
-        for shard in shards.shards
+        for shard in spares.without_empty(shards)
         for job in transactions.run(shard, lambda conn: conn.execute(statement).scalars().all())
     }
     return sorted(names)

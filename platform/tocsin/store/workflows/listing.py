@@ -59,7 +59,7 @@ from tocsin.store.schema.tables import (
     workflow_inbox,
     workflow_jobs,
 )
-from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards import ShardMap, spares, transactions
 from tocsin.store.shards.day_ranges import CHILDREN_SPAN, Days, read_in_groups, scan
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import lookup, starting, waits
@@ -210,7 +210,7 @@ def page(
         partition = lookup.partition_of(conditions.parent, conditions.namespace)
         return transactions.at(shards, partition, lambda conn, _: read(conn))
     workflows: dict[RunKey | UUID, ListedWorkflow] = {}
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         for item in transactions.run(shard, read):  # a workflow that is being moved is in two shards
             workflows[item.row.job_id if item.is_current else item.key] = item
     return sorted(workflows.values(), key=lambda item: item.position, reverse=True)[:limit]
@@ -236,7 +236,7 @@ def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> dict[str,
         return [*counts, ("stuck", 0, _reads_all_queued_runs(conn))]
 
     totals = dict.fromkeys(("running", "stuck", "failed", "cancelled"), (0, True))
-    for shard in shards.shards:
+    for shard in spares.without_empty(shards):
         for state, number, is_complete in transactions.run(shard, read):
             total = totals[state][0] + number
             totals[state] = min(total, limit), totals[state][1] and is_complete and total <= limit
