@@ -27,6 +27,10 @@ _FOREIGN = """
 SELECT DISTINCT owner FROM partitions
 WHERE partition_id = ANY(%s) AND owner <> ALL(%s) AND taken_at > clock_timestamp() - interval '1 minute'
 """
+# Both tables have 1,024 rows at most.
+_PRESENT = """
+SELECT partition_id FROM partitions EXCEPT SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL
+"""
 _NODES_OF_THIS_ROLE = """
 SELECT 1 FROM pg_stat_activity
 WHERE datname = current_database() AND usename = current_user AND application_name LIKE 'tocsin beat %'
@@ -71,7 +75,8 @@ def ownership(cluster: Cluster) -> Iterator[Finding]:
     if not nodes:
         yield finding("nodes_missing", "no scheduler node is running, so no jobs are started")
         return
-    if unowned := [item.partition for item in partitions if item.state is State.UNOWNED]:
+    settled = [item for item in partitions if not cluster.settings.shards.moving(item.partition)]
+    if unowned := [item.partition for item in settled if item.state is State.UNOWNED]:
         detail = f"no node owns {counted(len(unowned), 'partition')}: {spans(unowned)}"
         if foreign := _foreign_nodes(cluster, unowned, list(nodes)):
             detail += f"; recently taken by {', '.join(foreign)}, which this coordinator does not know"
@@ -83,6 +88,17 @@ def ownership(cluster: Cluster) -> Iterator[Finding]:
         ranges = spans(item.partition for item in disputed)
         detail = f"two nodes claim {counted(len(disputed), 'partition')}, {ranges}: {names}"
         yield finding("partitions_disputed", detail, node=disputed[0].nodes[0])
+
+
+def duplicates(cluster: Cluster) -> Iterator[Finding]:
+    """Check for partitions that a shard still has, although another one has received them since."""
+    shards = cluster.settings.shards
+    for shard, conn in cluster.databases.items():
+        copies = [partition for (partition,) in conn.execute(_PRESENT) if shards.generation_of(partition)]
+        for holder, partitions in shards.group(copies).items():
+            if holder != shard:
+                detail = f"shard {shard.name} has partitions {spans(partitions)}, which were moved to {holder.name}"
+                yield finding("partitions_duplicated", detail, shard=holder.name)
 
 
 def _foreign_nodes(cluster: Cluster, partitions: list[int], members: list[str]) -> list[str]:
@@ -129,6 +145,7 @@ CHECKS: tuple[Any, ...] = (
     direct_addresses,
     own_role,
     entries,
+    duplicates,
     ownership,
     *services.CHECKS,
     provider,

@@ -17,7 +17,7 @@ import psycopg
 from beatshard.node import coordinator_for
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
-from tocsin.store.shards import Shard
+from tocsin.store.shards import Shard, partition_locations
 
 _POLL_SECONDS = 0.25
 Claims = Mapping[str, frozenset[int]]  # live node → its partitions according to the coordinator
@@ -57,6 +57,8 @@ def partition_owners(
         while True:
             claims = coordinator.claims()
             partitions = []
+            for shard, conn in databases.items():
+                partition_locations.learn(conn, settings.shards, shard)
             for shard, conn in databases.items():
                 numbers = sorted(settings.shards.partitions_of(shard))
                 owners = dict(conn.execute(_OWNERS, (numbers,)).fetchall())

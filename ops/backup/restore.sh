@@ -17,9 +17,10 @@ timeline=current
 
 cp --archive "$1" "$4"
 rm -f "$4/standby.signal"  # in a backup of a standby
+# A promoted standby archives the last segment of the former primary as .partial.
 # The last command removes these lines: a standby that is copied from this server would promote itself at the target.
 cat >>"$4/postgresql.auto.conf" <<END
-restore_command = 'cp "$wal/%f" "%p"'
+restore_command = 'cp "$wal/%f" "%p" 2>/dev/null || cp "$wal/%f.partial" "%p"'
 recovery_target_time = '$3'
 recovery_target_timeline = '$timeline'
 recovery_target_action = 'promote'

@@ -104,7 +104,7 @@ def test_statements_need_no_superuser_on_the_newest_postgresql() -> None:
 
 
 def test_documented_broker_url_has_the_documented_user_and_virtual_host() -> None:
-    (urls,) = re.findall(r'^TOCSIN_BROKER_URL="(.+)"$', _PAGE, re.MULTILINE)
+    (urls,) = re.findall(r'^TOCSIN_BROKER_URL="(amqp.+)"$', _PAGE, re.MULTILINE)
     accounts = {(url.path[1:], url.username) for url in map(urlsplit, urls.split(";"))}
     assert accounts == set(re.findall(r"set_permissions -p (\S+) (\S+)", _PAGE))
 

@@ -8,17 +8,22 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
+from starlette.testclient import TestClient
 
 from tests.e2e import workflow_load
 from tests.e2e.witness import check_each_second_ran_once
+from tests.support.api import TASK
 from tests.support.command_line import tocsin
+from tests.support.databases import Databases
 from tests.support.job_names import in_shard
 from tests.support.platform import Platform
 from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
 from tests.support.scrape import scrape
-from tocsin.store.shards import connect
+from tocsin.config.settings import Settings
+from tocsin.store.shards import connect, engine_for
+from tocsin_api.app import create_app
 
 pytestmark = pytest.mark.slow
 # Requests that read every shard.
@@ -151,3 +156,29 @@ def test_more_queues_and_then_fewer(database_url: str, rabbitmq_vhost: str, rece
         installation.restart("worker")
         installation.wait_for_runs()
         installation.judge()
+
+
+def test_source_that_was_restored_to_before_its_move_is_found_and_repaired(
+    databases: Databases, database_url: str, new_database: Callable[..., str], rabbitmq_vhost: str
+) -> None:
+    (name,) = in_shard(0, 15, 1)
+    with TestClient(create_app(Settings(database_url=database_url))) as http:
+        http.post("/jobs", json={"name": name, "task": TASK}).raise_for_status()
+    engine_for(database_url).dispose()
+    backup, spare = databases.create(template=database_url.rpartition("/")[2]), new_database(migrated=False)
+    env = {"TOCSIN_DATABASE_URL": f"0-1023={database_url},spare={spare}", "TOCSIN_BROKER_URL": rabbitmq_vhost}
+    move = ("cluster", "shard", "move", "0-15", "--to", "spare", "--settle", "0")
+    assert "fix: run `tocsin db upgrade`" in tocsin(*move, **env)[2]
+    assert tocsin("db", "upgrade", **env)[0] == tocsin(*move, **env)[0] == 0
+
+    env |= {
+        "TOCSIN_DATABASE_URL": f"0-1023={databases.server.url_of(backup)},spare={spare}",
+        "TOCSIN_NODE_LEASE": "1",
+    }
+    assert "has partitions 0-15, which were moved to spare" in "".join(tocsin("doctor", **env)[1:])
+    assert tocsin(*move, **env)[0] == 0
+    assert "partitions_duplicated" not in "".join(tocsin("doctor", **env)[1:])
+    with TestClient(create_app(Settings(database_url=env["TOCSIN_DATABASE_URL"]))) as http:
+        assert http.get(f"/jobs/name:{name}").status_code == 200
+        assert [job["name"] for job in http.get("/jobs").json()["items"]] == [name]
+    databases.drop(backup)

@@ -240,10 +240,13 @@ def test_restore_new_standby_failover_and_restore_again(
 
         standby = postgres.usual_standby()
         stack.callback(standby.stop)
-        mark("c")
+        before_failover = mark("c")
         with connect(standby.url) as conn:
-            eventually(lambda: conn.execute("SELECT FROM jobs WHERE name = 'mark-c'").rowcount)
+            eventually(
+                lambda: conn.execute("SELECT FROM runs WHERE finished_at > %s", (before_failover,)).rowcount
+            )
             assert conn.execute("SELECT pg_is_in_recovery()").fetchone() == (True,)
+            os.kill(postgres.server.pid, signal.SIGQUIT)  # without archiving its last segment
             postgres.server.stop()
             conn.execute("SELECT pg_promote()")
         postgres.server = standby
@@ -251,6 +254,7 @@ def test_restore_new_standby_failover_and_restore_again(
         after_failover = mark("d")
         mark("e")
         assert restore(after_failover) == ["a", "c", "d"]
+        assert restore(before_failover) == ["a", "c"]
         assert restore(right) == ["a", "b"]
 
         affected = platform.database.execute(

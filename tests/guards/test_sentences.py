@@ -13,7 +13,7 @@ _SENTENCE = re.compile(r"[A-Za-z]+ [A-Za-z]")
 # Errors of other programs that have no code of their own, and a command.
 FOREIGN = {
     "record layer", "permission denied for", "cannot start any token", "No such container", "exceeded quota",
-    "coroutine raised StopIteration", "tocsin run",
+    "No space left on device", "coroutine raised StopIteration", "tocsin run",
 }  # fmt: skip
 
 

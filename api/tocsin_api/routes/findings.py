@@ -21,7 +21,7 @@ from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiResponse, as_json, serialize
 
 RENEW_SECONDS = 15.0
-WAIT_SECONDS = 1.0  # for the first examination of the process
+WAIT_SECONDS = 1.0  # for the first examination, and for one that replaces an outdated result
 
 
 class FindingOut(Out):
@@ -47,7 +47,7 @@ class Examiner:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._first = threading.Event()
+        self._is_recent = threading.Event()
         self._running = False
         self._ended = float("-inf")
         self._result: tuple[list[Finding], datetime | None] = ([], None)
@@ -57,8 +57,10 @@ class Examiner:
         with self._lock:
             if not self._running and clock.monotonic() - self._ended > RENEW_SECONDS:
                 self._running = True
+                if clock.monotonic() - self._ended > 2 * RENEW_SECONDS:
+                    self._is_recent.clear()
                 threading.Thread(target=self._run, args=(settings,), name="examiner", daemon=True).start()
-        self._first.wait(WAIT_SECONDS)
+        self._is_recent.wait(WAIT_SECONDS)
         return self._result
 
     def _run(self, settings: Settings) -> None:
@@ -68,7 +70,7 @@ class Examiner:
 
         try:
             self._result = list(examine(settings, services.CHECKS)), clock.now()
-            self._first.set()
+            self._is_recent.set()
         finally:
             with self._lock:
                 self._running, self._ended = False, clock.monotonic()

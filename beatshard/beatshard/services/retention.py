@@ -135,7 +135,8 @@ class Retention(PeriodicService):
 
     def _upstream_names(self) -> set[str]:
         names: set[str] = set()
-        for shard in (loop.shard for loop in self._loops if not loop.is_empty_spare):
+        empty_spares = {loop.shard for loop in self._loops if loop.shard.is_spare and loop.is_empty_spare}
+        for shard in set(self._settings.shards.shards) - empty_spares:
             with connect(shard.url) as conn:
                 names.update(old_rows.upstream_names(conn))
         return names

@@ -82,7 +82,9 @@ def move_range(
     if involved:
         raise _failure(unreachable[involved[0]], remedy(unreachable[involved[0]]))
     if list(groups) == [target]:
-        _complete(shards, [plan(shard) for shard in _former(shards, target, first, last)], partitions, output)
+        # Also a shard that does not know of the move, because it was restored.
+        others = [shard for shard in shards.shards if shard != target and shard not in unreachable]
+        _complete(shards, [plan(shard) for shard in others], partitions, output)
     elif len(groups) > 1:
         parts = "; ".join(f"{spans(numbers)} in {shard.name}" for shard, numbers in groups.items())
         raise usage(f"{partitions} is spread over several shards: {parts}", "move each part separately")
@@ -119,17 +121,6 @@ def _complete(shards: ShardMap, plans: list[Plan], partitions: str, output: Form
         emit_result({"partitions": partitions, "deletedRows": deleted}, output, name="partitions")
         return
     print(f"{partitions} has already been moved; deleted {counted(deleted, 'old row')}")
-
-
-def _former(shards: ShardMap, target: Shard, first: int, last: int) -> list[Shard]:
-    """Return the shards that report earlier ownership of partitions in the range."""
-    return [
-        shard
-        for shard in shards.shards
-        if shard != target
-        and (report := shards.report_of(shard)) is not None
-        and any(p in report.places for p in range(first, last + 1))
-    ]
 
 
 def _refresh(shards: ShardMap) -> dict[Shard, str]:

@@ -17,7 +17,7 @@ from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.store.schema import revisions
-from tocsin.store.shards import Shard, connect, partition_locations
+from tocsin.store.shards import Shard, connect, first_shard, partition_locations
 from tocsin.store.shards.connections import Connection, remedy
 
 _SESSION = {"statement_timeout": "5s", "lock_timeout": "2s", "idle_in_transaction_session_timeout": "60s"}
@@ -31,11 +31,12 @@ class Cluster:
     settings: Settings
     databases: dict[Shard, Connection] = field(default_factory=dict)
     broker: Any = None  # kombu's connection
+    is_first_wrong: bool = False  # the settings name another one, so its lists of nodes and workers are empty
 
     @property
     def first(self) -> Connection | None:
         """First shard, which stores the data that belongs to no partition."""
-        return self.databases.get(self.settings.shards.shards[0])
+        return None if self.is_first_wrong else self.databases.get(self.settings.shards.shards[0])
 
 
 def open_databases(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
@@ -72,6 +73,13 @@ def open_databases(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
     for _ in range(2):
         for shard, conn in cluster.databases.items():
             partition_locations.learn(conn, cluster.settings.shards, shard)
+
+
+def first_database(cluster: Cluster) -> Iterator[Finding]:
+    """Check that the first database is the one that has the tokens."""
+    if cluster.first is not None and (problem := first_shard.problem(cluster.settings.shards)):
+        cluster.is_first_wrong = True
+        yield finding("first_shard_differs", problem)
 
 
 def open_broker(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:

@@ -11,7 +11,7 @@ from functools import partial
 
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases, storage
-from tocsin.diagnosis.cluster import Cluster, open_broker, open_databases
+from tocsin.diagnosis.cluster import Cluster, first_database, open_broker, open_databases
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.store.shards.connections import transaction
 
@@ -24,7 +24,7 @@ def examine(settings: Settings, checks: Iterable[Check]) -> Iterator[Finding]:
     with ExitStack() as stack:
         yield from open_databases(cluster, stack)
         yield from open_broker(cluster, stack)
-        for check in checks:
+        for check in (first_database, *checks):
             yield from _run(check.__name__, partial(check, cluster))
         for shard, conn in cluster.databases.items():
             part = databases.Part(conn, shard, settings)

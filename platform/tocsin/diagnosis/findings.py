@@ -129,11 +129,14 @@ KINDS: dict[str, Kind] = {
         "check `tocsin cluster partition list`, and search the logs of the nodes for partitions_refused and "
         "shard_failed",
     ),
+    "partitions_duplicated": Kind(
+        E, "delete the outdated copies: run `tocsin cluster shard move RANGE --to {shard}` for each range"
+    ),
     "partitions_disputed": Kind(
         E, "restart {node}; until then, the partition's epoch prevents duplicate runs"
     ),
     "broker_unreachable": Kind(
-        E, "check TOCSIN_BROKER_URL with its user and virtual host, and that the server is running"
+        E, "check TOCSIN_BROKER_URL with its user and path, and that the server is running"
     ),
     "broker_rights_missing": Kind(
         E,

@@ -17,7 +17,6 @@ from tocsin.store.cluster import releases
 from tocsin.store.cluster.state import REMEMBERED
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import QueueGroup
-from tocsin.store.shards import first_shard
 from tocsin.store.workflows import pins
 
 OLDEST_RABBITMQ = (3, 10)
@@ -45,12 +44,6 @@ SELECT name, token_id FROM tokens WHERE namespace = %s AND role <> 'admin' AND a
 """
 _IN_USE = timedelta(days=30)
 _MAX_LISTED = 10  # tokens
-
-
-def first_database(cluster: Cluster) -> Iterator[Finding]:
-    """Check that the first database is the one that has the tokens."""
-    if cluster.first is not None and (problem := first_shard.problem(cluster.settings.shards)):
-        yield finding("first_shard_differs", problem)
 
 
 def out_of_service(cluster: Cluster) -> Iterator[Finding]:
@@ -177,7 +170,6 @@ def tokens(cluster: Cluster) -> Iterator[Finding]:
 
 
 CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
-    first_database,
     out_of_service,
     lost,
     versions,

@@ -34,7 +34,7 @@ JOIN jobs USING (partition_id, namespace, name) WHERE deleted_at IS NULL
 
 
 def _is_complete(cluster: Cluster) -> bool:
-    return len(cluster.databases) == len(cluster.settings.shards.shards)
+    return cluster.first is not None and len(cluster.databases) == len(cluster.settings.shards.shards)
 
 
 def _listed(names: list[str]) -> str:

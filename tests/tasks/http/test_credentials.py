@@ -209,8 +209,8 @@ def test_no_token_is_a_reason_of_its_own(answer: bytes, words: str) -> None:
 def test_old_authorities_are_trusted_on_all_versions_of_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def as_in_python_3_13(cadata: str | None) -> ssl.SSLContext:
-        context = create_default_context(cadata=cadata)
+    def as_in_python_3_13(**options: str | None) -> ssl.SSLContext:
+        context = create_default_context(**options)
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         return context
 

@@ -250,10 +250,22 @@ def finish_again(shards: ShardMap, plan: Plan) -> int:
     """Finish a move that died after its switch; `plan.source` is the shard with old rows."""
     source, target = open_direct(plan.source), open_direct(plan.target)
     try:
+        _mark_moved(shards, plan, source)
         return finish(shards, plan, source, target)
     finally:
         source.close()
         target.close()
+
+
+def _mark_moved(shards: ShardMap, plan: Plan, source: Connection) -> None:
+    """Make a source that was restored to a moment before the move refuse the range again."""
+    partitions = [p for (p,) in source.execute(sql.UNMARKED, plan.range) if shards.shard_of(p) == plan.target]
+    if partitions and (target := shards.report_of(plan.target)):
+        generations = [shards.generation_of(p) for p in partitions]
+        source.execute(
+            sql.EXPECT, {"source": target.identity, "partitions": partitions, "generations": generations}
+        )
+        raise_fence(source, plan.first, plan.last)
 
 
 def open_direct(shard: Shard) -> Connection:

@@ -79,6 +79,11 @@ WHERE m.generation < excluded.generation OR m.moved_to IS NOT NULL
 RETURNING partition_id
 """
 
+UNMARKED = """
+SELECT partition_id FROM partitions WHERE partition_id BETWEEN %(first)s AND %(last)s
+EXCEPT SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL
+"""
+
 # In the target, when everything is copied. Its clock may differ: times that a takeover compares with the target's
 # clock must not be in its future. Leases are extended, so that workers can find out where their runs are.
 SETTLE_PARTITIONS = """

@@ -42,7 +42,7 @@ DISK_FULL_FIX = "enlarge the disk of the database server, or free space on it; n
 _RECOVERING = re.compile(
     r"the database system is (in recovery mode|starting up|not yet accepting connections)"
 )
-_NO_TABLE = re.compile(r'relation ".+" does not exist')
+_NO_TABLE = re.compile(r'relation ".+" does not exist|is not migrated')
 _WRONG_USER = re.compile(r'authentication failed|role ".+" does not exist|no password supplied')
 
 

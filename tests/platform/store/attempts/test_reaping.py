@@ -72,6 +72,14 @@ def test_expired_lease_is_sent_again_with_the_attempt_raised(bench: Bench) -> No
     assert [run.attempt for run in partitions.unpublished(bench.conn, partition_of(job)).runs] == [2]
 
 
+def test_run_of_a_release_is_published_again_to_its_queue(bench: Bench) -> None:
+    job = bench.job()
+    running(bench, job, lease=-1)
+    bench.conn.execute("UPDATE runs SET release = 'v2'")
+    assert [run.pool for run in reap(bench.conn, bench.owned).runs] == ["default@v2"]
+    assert [run.pool for run in partitions.unpublished(bench.conn, partition_of(job)).runs] == ["default@v2"]
+
+
 def test_live_lease_is_left_alone(bench: Bench) -> None:
     job = bench.job()
     running(bench, job, lease=3600)

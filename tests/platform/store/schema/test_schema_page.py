@@ -22,6 +22,7 @@ def test_every_table_is_explained() -> None:
 def test_every_index_is_named_by_a_statement() -> None:
     indexes = {index.name for table in metadata.tables.values() for index in table.indexes}
     assert indexes - schema_page.index_users().keys() == {
+        "gaps_created",
         "gate_queue_order",
         "runs_upstream",
     }  # for older releases
