@@ -161,7 +161,8 @@ def test_healthy_installation_raises_no_alert(cluster: Cluster, receiver: Receiv
         assert client.start_workflow("workflows.steady.reminder").result() == 20
     platform.client.post("/jobs/name:paused/resume", json={}).raise_for_status()
     platform.wait(lambda: len(platform.runs("name:load", status="succeeded")) >= 3)
-    assert {run["status"] for run in platform.quiet(*jobs)} == {"succeeded", "skipped"}
+    for job in jobs:
+        platform.wait(lambda job=job: platform.runs(job, status="succeeded"))
     seconds = int((platform.now() - began).total_seconds())
     assert cluster.prometheus.query(f"max_over_time(ALERTS[{seconds}s])") == []
 

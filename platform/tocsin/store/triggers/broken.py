@@ -13,24 +13,27 @@ from uuid import UUID
 
 from psycopg import Connection
 
+from tocsin.store.shards.arrays import array
+from tocsin.store.shards.connections import session_settings
 from tocsin.store.triggers.partitions import Owned, fenced
 from tocsin.store.triggers.plans import PlanCache
 
 DELAY = timedelta(seconds=60)
 # Index: triggers_pkey, jobs_pkey. Cost: the triggers that are over a second late, at most 1,000 of a partition.
-_SET_ASIDE = """
+_BROKEN = """
+FROM unnest(%(partitions)s::int2[]) AS o (partition_id) CROSS JOIN LATERAL (
+    SELECT ctid AS row, * FROM triggers t
+    WHERE t.partition_id = o.partition_id AND t.fire_at <= (SELECT clock_timestamp()) - interval '1 s'
+    ORDER BY t.fire_at LIMIT 1000
+) t
+WHERE t.kind = 'schedule' AND (
+    t.spec_id IS NULL
+    OR (t.spec_id, t.scheduled_at) IN (SELECT * FROM unnest(%(specs)s::int8[], %(times)s::timestamptz[]))
+    OR NOT EXISTS (SELECT FROM jobs j WHERE (j.partition_id, j.job_id) = (t.partition_id, t.job_id) OFFSET 0))"""
+_PARTITIONS = f"SELECT DISTINCT t.partition_id {_BROKEN}"
+_SET_ASIDE = f"""
 UPDATE triggers SET fire_at = %(now)s + %(delay)s
-WHERE partition_id = ANY(%(partitions)s::int2[]) AND ctid = ANY(ARRAY(
-    SELECT t.row FROM unnest(%(partitions)s::int2[]) AS o (partition_id) CROSS JOIN LATERAL (
-        SELECT ctid AS row, * FROM triggers t
-        WHERE t.partition_id = o.partition_id AND t.fire_at <= %(now)s - interval '1 s'
-        ORDER BY t.fire_at LIMIT 1000
-    ) t
-    WHERE t.kind = 'schedule' AND (
-        t.spec_id IS NULL
-        OR (t.spec_id, t.scheduled_at) IN (SELECT * FROM unnest(%(specs)s::int8[], %(times)s::timestamptz[]))
-        OR NOT EXISTS (SELECT FROM jobs j WHERE (j.partition_id, j.job_id) = (t.partition_id, t.job_id) OFFSET 0))
-)) RETURNING job_id
+WHERE partition_id = ANY(%(partitions)s::int2[]) AND ctid = ANY(ARRAY(SELECT t.row {_BROKEN})) RETURNING job_id
 """
 # Index: triggers_pkey, jobs_pkey. Cost: the triggers of the next minute, at most 200 of a partition.
 _POSTPONED = """
@@ -53,17 +56,21 @@ class SetAside:
 
 
 def set_aside(conn: Connection, plans: PlanCache, owned: Owned) -> SetAside:
-    """Postpone the overdue triggers that lack a job or a spec, or whose plan has failed since the last call."""
+    """Postpone the overdue triggers that lack a job or a spec, or whose plan has failed since the last call.
+
+    First checks without locks whether there are any, because the lock of each partition is written to the WAL.
+    """
     result, keys = SetAside(), list(plans.failed)
     plans.failed.clear()
-    with fenced(conn, owned, result) as arguments:
+    failed = {"specs": [key[0] for key in keys], "times": [key[1] for key in keys]}
+    with session_settings(conn):
+        rows = conn.execute(_PARTITIONS, failed | {"partitions": array(list(owned))}).fetchall()
+    if not rows:
+        return result
+    with fenced(conn, {partition: owned[partition] for (partition,) in rows}, result) as arguments:
         if arguments is not None:
-            arguments |= {
-                "delay": DELAY,
-                "specs": [key[0] for key in keys],
-                "times": [key[1] for key in keys],
-            }
-            result.job_ids = [job_id for (job_id,) in conn.execute(_SET_ASIDE, arguments)]
+            postponed_rows = conn.execute(_SET_ASIDE, arguments | failed | {"delay": DELAY})
+            result.job_ids = [job_id for (job_id,) in postponed_rows]
     return result
 
 
