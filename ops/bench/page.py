@@ -92,7 +92,7 @@ _METHOD = """
 ## Method
 
 All figures on this page are measured through the command line, the REST API and the Python client, on the distribution's
-PostgreSQL with its default settings. One machine runs everything: PostgreSQL, RabbitMQ with a durable quorum queue and without
+PostgreSQL with its default settings and 30 days of history. One machine runs everything: PostgreSQL, RabbitMQ with a durable quorum queue and without
 TLS, one API process, one node, one worker, the peers and the target. Machines differ and are noisy, so trust the ratios, whose
 sides are measured in the same run. Runs behind each median: {rounds} for workflows and the burst of {jobs}, {spread} for runs one by one, 1 for the others.
 

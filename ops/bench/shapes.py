@@ -204,6 +204,14 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
         )  # fmt: skip
 
 
+def bare_lateness(target: Target, count: int) -> float:
+    """Return the p99 lateness of `bare_sender.py`, in seconds."""
+    script, certificate = Path(__file__).with_name("bare_sender.py"), target.directory / "certificate.pem"
+    subprocess.run([sys.executable, str(script), target.https, str(certificate), str(count)], check=True)
+    delays: list[float] = sorted(httpx.get(f"{target.http}/delays", trust_env=False).json())
+    return delays[int(count * 0.99)]
+
+
 def figures_of(
     shape: str, size: str, burst: Burst, reference: Burst | None, reference_name: str
 ) -> list[Figure]:
@@ -255,6 +263,15 @@ def main() -> None:
             bursts.setdefault(shape, []).append(burst := measure(servers, target, shape, options.jobs))
             reference = None if shape == "plain" else bursts["plain"][-1]
             report.write(figures_of(shape, "burst", burst, reference, "`plain`"))
+            if shape == "usual":
+                figure = Figure(
+                    figure="usual, burst, lateness p99 compared",
+                    value=burst.lateness(0.99),
+                    unit="s",
+                    reference=bare_lateness(target, options.jobs),
+                    conditions="reference: a bare sender with open connections",
+                )
+                report.write([figure])
         large: dict[str, Burst] = {}
         for shape in options.large:
             median = sorted(bursts[shape], key=lambda burst: burst.total_cpu)[len(bursts[shape]) // 2]

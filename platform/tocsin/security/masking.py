@@ -50,7 +50,9 @@ class Mask:
 
     def found(self, data: bytes) -> list[tuple[int, int]]:
         """Return the positions of values, in order; overlapping ones are joined."""
-        spans = sorted(span for needle in self._needles for span in _positions(needle, data))
+        spans = sorted(
+            span for needle in self._needles if needle in data for span in _positions(needle, data)
+        )
         joined: list[tuple[int, int]] = []
         for start, end in spans:
             if joined and start < joined[-1][1]:

@@ -17,6 +17,7 @@ from __future__ import annotations
 import hmac
 import re
 from collections.abc import Sequence
+from functools import lru_cache
 from hashlib import sha256
 
 from tocsin import clock
@@ -87,4 +88,12 @@ def _message(second: int, method: str, target: str, key: str, body: bytes) -> by
 
 
 def _hmac(secret: bytes, message: bytes) -> str:
-    return hmac.new(secret, message, sha256).hexdigest()
+    mac = _keyed(bytes(secret)).copy()
+    mac.update(message)
+    return mac.hexdigest()
+
+
+@lru_cache(2 * MAX_SIGNATURES)
+def _keyed(secret: bytes) -> hmac.HMAC:
+    """Return an HMAC without a message; copying it is faster than making a new one."""
+    return hmac.new(secret, digestmod=sha256)

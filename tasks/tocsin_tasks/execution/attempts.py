@@ -1,9 +1,9 @@
 """Attempts in progress in a worker process, and the slots that limit them.
 
 An attempt holds its slot from before its claim until its result is stored, so neither running attempts nor unwritten
-results can pile up. An attempt that can only wait (for its target, or for a host that does not respond) lends its
-slot to others meanwhile, and so does a workflow task while its history is read or written. Used only on the
-executor's loop.
+results can pile up. An attempt that can only wait (for its target, for a host that does not respond, or with a
+deferred result) lends its slot to others meanwhile, and so does a workflow task while its history is read or written.
+Used only on the executor's loop.
 """
 
 from __future__ import annotations

@@ -35,6 +35,7 @@ from tocsin_tasks.messages.strategy import Delivery
 
 logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims
+BACKLOG = 100  # messages
 
 
 class Claimer:
@@ -103,6 +104,10 @@ class Claimer:
     def waited(self) -> float:
         """Return how many seconds the oldest message has waited here; 0 when there is none."""
         return clock.monotonic() - self._waiting[0].arrived if self._waiting else 0.0
+
+    def has_backlog(self) -> bool:
+        """Return whether so many messages wait that their starts are more urgent than results."""
+        return len(self._waiting) >= BACKLOG
 
     def give_back(self, older_than: float = 0.0) -> None:
         """Return messages that have waited for `older_than` seconds to the broker."""

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _KEY_SECONDS = 60.0  # time in which a run is passed on to find a worker with the key of its secrets
 _CONTINUED_BY_TARGET = frozenset({Ending.CALLBACK, Ending.POLL})
+_WITH_ERROR = (Succeeded, Failed, Cancelled, Resume)
 _AWAY_SECONDS = 2.0  # maximum time for which a waiting poison run is returned
 
 
@@ -143,8 +144,7 @@ class Dispatcher:
         except Exception as error:
             logger.exception("attempt_failed run_id=%s: internal error of the worker", attempt.key)
             return failed(Reason.INTERNAL, f"internal error of the worker: {type(error).__name__}")
-        mask = attempt.secrets.mask
-        if mask and isinstance(outcome, Succeeded | Failed | Cancelled | Resume) and outcome.error:
+        if isinstance(outcome, _WITH_ERROR) and outcome.error and (mask := attempt.secrets.mask):
             return replace(outcome, error=mask.text(outcome.error))
         return outcome
 

@@ -4,6 +4,9 @@ An attempt without a result has lost its lease: it is dropped and counted, and n
 database refuses because of its content is halved until the invalid result is isolated; that one is then stored as an
 internal failure without its texts and output, so that a target's response can never block a run.
 
+While many messages wait for their claims, successes that no other work waits for are deferred, for at most
+DEFER_SECONDS, so that a burst spends its CPU on starts.
+
 The result of a partition that has moved is stored in its new shard (`run_store`).
 
 Limit: one statement stores at most FINISH_BYTES of output.
@@ -14,12 +17,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 
 from tocsin import clock, crash_points
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
+from tocsin.store.attempts.records import Ending
+from tocsin.store.attempts.results import INLINE_OUTPUT
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin.store.shards.shard_connection import STATEMENT_SECONDS
@@ -32,17 +38,20 @@ from tocsin_tasks.execution.throttle import Throttle
 logger = logging.getLogger(__name__)
 FINISH_BYTES = 4_194_304
 FINISH_SECONDS = 0.02  # minimum time between the starts of two statements
+DEFER_SECONDS = 2.0
+_BACKLOG_CHECK_SECONDS = 0.05
 
 
 class Finisher:
     """Loop that stores the results of one shard in batches."""
 
-    def __init__(self, group: GroupContext, store: RunStore) -> None:
-        self._group, self._store = group, store
+    def __init__(self, group: GroupContext, store: RunStore, has_backlog: Callable[[], bool]) -> None:
+        self._group, self._store, self._has_backlog = group, store, has_backlog
         self._observer = group.worker.observer
         self._attempts, self._counters = group.attempts, self._observer.counters
         self._batch = group.settings.claim_batch
         self._ended: deque[Attempt] = deque()
+        self._deferred: deque[Attempt] = deque()
         self._added = asyncio.Event()
         self._throttle = Throttle(FINISH_SECONDS)
 
@@ -50,12 +59,25 @@ class Finisher:
         """Add an attempt that has ended."""
         if attempt.result is None:
             self._drop(attempt)
+        elif self._has_backlog() and _can_be_deferred(attempt) and self._attempts.lend(attempt):
+            if not self._deferred:
+                asyncio.get_running_loop().call_later(_BACKLOG_CHECK_SECONDS, self._end_deferrals)
+            self._deferred.append(attempt)
         else:
             if attempt.result.workflow_task is not None:
                 # Storing a workflow task takes longer than executing it, so held slots would keep batches small.
                 self._attempts.lend(attempt)
             self._ended.append(attempt)
             self._added.set()
+
+    def _end_deferrals(self) -> None:
+        """Pass on the results that have waited long enough, or all of them after the backlog."""
+        limit = clock.monotonic() - DEFER_SECONDS if self._has_backlog() else inf
+        while self._deferred and (self._deferred[0].ended_at or 0.0) <= limit:
+            self._ended.append(self._deferred.popleft())
+            self._added.set()
+        if self._deferred:
+            asyncio.get_running_loop().call_later(_BACKLOG_CHECK_SECONDS, self._end_deferrals)
 
     async def finish_forever(self) -> None:
         """Store results until cancelled."""
@@ -154,3 +176,15 @@ class Finisher:
     def _drop(self, attempt: Attempt) -> None:
         self._observer.dropped(attempt)
         self._attempts.remove(attempt)
+
+
+def _can_be_deferred(attempt: Attempt) -> bool:
+    """Return whether the result is a small success for which no caller, workflow or other run waits."""
+    claimed, result = attempt.claimed, attempt.result
+    return (
+        result is not None
+        and result.ending is Ending.SUCCEEDED
+        and (result.output is None or len(result.output.content) <= INLINE_OUTPUT)
+        and not (claimed.lease.on_request or claimed.lease.of or claimed.lease.is_workflow)
+        and (claimed.skips_overlap or not claimed.blocks_others)
+    )

@@ -36,7 +36,7 @@ class ShardPath:
         self._stores = [group.worker.open_store(shard, group.settings.shards) for _ in range(3)]
         claims, results, heartbeats = self._stores
         self.claimer = Claimer(group, group.dispatcher, claims)
-        self.finisher = Finisher(group, results)
+        self.finisher = Finisher(group, results, self.claimer.has_backlog)
         self.heartbeat = Heartbeat(group.attempts, heartbeats, group.settings)
 
     async def close(self) -> None:

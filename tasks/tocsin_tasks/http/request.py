@@ -25,6 +25,7 @@ from tocsin_tasks.http.target import Hop, Target, target_of
 
 _DEFAULTS = {"User-Agent": f"tocsin/{__version__}", "Accept": "*/*", "Accept-Encoding": "identity"}
 _UNSENDABLE = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")  # in a header line
+_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # Content-Length is also sent without a body (RFC 9110, 8.6).
 _WITH_LENGTH = frozenset({"POST", "PUT", "PATCH"})
 
@@ -91,8 +92,7 @@ class Requests:
         self.body = fill_content(task.body).encode() if task.body else b""
         if task.json_body is not None:
             document = map_texts(task.json_body, fill_content)
-            text = json.dumps(document, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
-            self.body = text.encode()
+            self.body = _JSON.encode(document).encode()
             if "content-type" not in {name.lower() for name in headers}:
                 headers["Content-Type"] = "application/json"
 
@@ -115,7 +115,7 @@ class Requests:
             signature = sign(
                 self._keys, second=second, method=hop.method, target=target.path, key=self._key, body=body
             )
-            head += _lines({HEADER: signature})
+            head += f"{HEADER}: {signature}\r\n".encode()
         return _request_line(hop.method, target) + head + b"\r\n" + body
 
     def _headers(self, hop: Hop, target: Target) -> dict[str, str]:

@@ -21,7 +21,8 @@ from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of
 from tocsin.store.shards import connect
-from tocsin.store.triggers import firing, partitions
+from tocsin.store.triggers import broken, firing, partitions
+from tocsin.store.triggers.plans import PlanCache
 
 
 @dataclass
@@ -150,6 +151,14 @@ def test_bad_trigger_is_reported_and_set_aside(stage: Stage, damage: str, caplog
     assert stage.publisher.jobs == [good]
     assert stage.bench.triggers(bad, "fire_at > now()") == [(True,)]
     assert "triggers_set_aside shard=0-1023 count=1" in caplog.text
+
+
+def test_search_for_bad_triggers_writes_nothing_when_there_are_none(stage: Stage) -> None:
+    conn, (job,) = stage.bench.conn, late_jobs(stage.bench, 1)
+    owned = {partition_of(job): stage.watermark(job)[0]}
+    with conn.transaction():
+        assert broken.set_aside(conn, PlanCache(), owned).job_ids == []
+        assert scalar(conn, "SELECT pg_current_xact_id_if_assigned()") is None
 
 
 def test_old_snapshot_hides_no_trigger_and_its_dead_rows_are_not_read(stage: Stage, monkeypatch) -> None:

@@ -14,7 +14,9 @@ from tests.tasks.execution.in_memory_worker import Run, Scene
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
+from tocsin_tasks.execution import finisher
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
+from tocsin_tasks.execution.claimer import BACKLOG
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
     Outcome,
@@ -100,6 +102,54 @@ async def test_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots(
     assert attempts.free == 2
     claiming.cancel()
     finishing.cancel()
+
+
+async def _end_one_during_a_backlog(scene: Scene, outcome: Outcome) -> tuple[Run, list[Run], asyncio.Event]:
+    """End the first run of a worker with one slot; the others wait until the event is set."""
+    go = asyncio.Event()
+    first, *others = scene.queue(BACKLOG + 5)
+
+    async def waits(attempt: Attempt) -> Outcome:
+        if attempt.key == first.key:
+            return outcome
+        await go.wait()
+        return Succeeded()
+
+    scene.runner.script = waits
+    await scene.until(lambda: others[0].status is RunStatus.RUNNING)
+    return first, others, go
+
+
+@on_a_loop
+async def test_success_yields_to_starts_until_the_backlog_ends(monkeypatch) -> None:
+    monkeypatch.setattr(finisher, "DEFER_SECONDS", 3600)
+    async with Scene(slots=1).working() as scene:
+        first, others, go = await _end_one_during_a_backlog(scene, Succeeded())
+        assert first.results == []
+        go.set()
+        await scene.ended(first, *others)
+    assert {run.status for run in (first, *others)} == {RunStatus.SUCCEEDED}
+    assert scene.group.attempts.free == 1
+
+
+@on_a_loop
+async def test_success_is_stored_although_the_backlog_continues(monkeypatch) -> None:
+    monkeypatch.setattr(finisher, "DEFER_SECONDS", 0.1)
+    async with Scene(slots=1).working() as scene:
+        first, others, go = await _end_one_during_a_backlog(scene, Succeeded())
+        await scene.until(lambda: first.results)
+        assert scene.path.claimer.has_backlog()
+        go.set()
+        await scene.ended(*others)
+
+
+@on_a_loop
+async def test_failure_does_not_yield_to_starts() -> None:
+    async with Scene(slots=1).working() as scene:
+        first, others, go = await _end_one_during_a_backlog(scene, failed(Reason.BAD_TASK, "no URL"))
+        assert first.status is RunStatus.FAILED
+        go.set()
+        await scene.ended(*others)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 from tocsin.errors import TocsinError
 from tocsin.security.envelope import Keyring
@@ -18,7 +18,7 @@ class MissingSecretError(TocsinError):
     code = "secret_missing"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Secrets:
     """Values of secrets by name; never included in `repr`."""
 
@@ -30,7 +30,7 @@ class Secrets:
         """Return all values that must be masked."""
         return tuple(dict.fromkeys((*self.values.values(), *self.unnamed)))
 
-    @property
+    @cached_property
     def mask(self) -> Mask | None:
         """Return a mask for these values; None when there are none."""
         return _mask_of(self.masked) if self.values or self.unnamed else None
