@@ -2,7 +2,8 @@
 
 Beyond FREE_CALLS concurrent calls to an origin, a call without an idle connection waits for the end of another call
 and takes over its connection. More connections help only while the worker has spare time, which a punctual timer
-shows: then each tick admits FREE_CALLS more calls. A busy worker admits one in each tick in which no call has ended.
+shows, and they are urgent only while no call ends. A tick admits FREE_CALLS more calls if both are true, and one call
+if either is.
 """
 
 from __future__ import annotations
@@ -73,9 +74,10 @@ def _schedule_tick(calls: _Calls) -> None:
     due = loop.time() + TICK_SECONDS
 
     def tick() -> None:
-        if loop.time() - due < BUSY_DELAY_SECONDS:
+        is_idle = loop.time() - due < BUSY_DELAY_SECONDS
+        if is_idle and not calls.has_advanced:
             _admit(calls, FREE_CALLS)
-        elif not calls.has_advanced:
+        elif is_idle or not calls.has_advanced:
             _admit(calls, 1)
         calls.timer = None
         if calls.waiting:

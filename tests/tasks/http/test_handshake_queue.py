@@ -37,3 +37,29 @@ def test_cancelled_call_passes_its_admission_on(monkeypatch: pytest.MonkeyPatch,
         assert queue._origins == {}
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("is_idle", "has_ended_call", "admitted"), [(True, False, 16), (True, True, 1), (False, False, 1)]
+)
+def test_many_connections_are_opened_only_by_an_idle_worker_whose_calls_do_not_end(
+    monkeypatch: pytest.MonkeyPatch, is_idle: bool, has_ended_call: bool, admitted: int
+) -> None:
+    monkeypatch.setattr(handshake_queue, "BUSY_DELAY_SECONDS", PATIENCE if is_idle else -PATIENCE)
+    monkeypatch.setattr(handshake_queue, "TICK_SECONDS", 0)
+
+    async def main() -> None:
+        queue = HandshakeQueue()
+        tasks = [asyncio.create_task(queue.enter(ORIGIN, has_idle_connection=False)) for _ in range(60)]
+        await asyncio.sleep(0)  # noqa: TID251  # continues after the tasks, and before the first tick
+        monkeypatch.setattr(handshake_queue, "TICK_SECONDS", 2 * PATIENCE)
+        if has_ended_call:
+            queue.leave(ORIGIN)
+        waiting = queue._origins[ORIGIN].waiting
+        before = len(waiting)
+        await until(lambda: len(waiting) < before)
+        assert before - len(waiting) == admitted
+        for task in tasks:
+            task.cancel()
+
+    asyncio.run(main())
