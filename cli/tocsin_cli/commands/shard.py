@@ -83,8 +83,8 @@ def move_range(
         raise _failure(unreachable[involved[0]], remedy(unreachable[involved[0]]))
     if list(groups) == [target]:
         # Also a shard that does not know of the move, because it was restored.
-        others = [shard for shard in shards.shards if shard != target and shard not in unreachable]
-        _complete(shards, [plan(shard) for shard in others], partitions, output)
+        sources = [shard for shard in shards.shards if shard != target and shard not in unreachable]
+        _complete(shards, [plan(shard) for shard in sources], partitions, output)
     elif len(groups) > 1:
         parts = "; ".join(f"{spans(numbers)} in {shard.name}" for shard, numbers in groups.items())
         raise usage(f"{partitions} is spread over several shards: {parts}", "move each part separately")

@@ -211,9 +211,8 @@ def redrive(shards: ShardMap, run_filter: Filter) -> tuple[int, list[RunKey]]:
         ]
         return len(candidates), _redrive(conn, shards, _forget(conn, keys))
 
-    return sum(_in_shard(shard, run_filter, batch) for shard in spares.without_empty(shards)), list(
-        live_runs.values()
-    )
+    redriven_count = sum(_in_shard(shard, run_filter, batch) for shard in spares.without_empty(shards))
+    return redriven_count, list(live_runs.values())
 
 
 def repair_workflows(shards: ShardMap, run_filter: Filter) -> int:
