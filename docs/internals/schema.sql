@@ -152,7 +152,7 @@ CREATE TABLE runs (
     traceback json,  -- of `error`: a text, or the envelope of a codec
     account jsonb,  -- waits and earlier executions, only appended to; see `model/account.py`
     is_notification boolean,  -- a node has started this run of a channel for a notice; NULL: no
-    wait_state json,  -- of a workflow after its last task; see `Receiver.wait_state`
+    wait_state json,  -- of a workflow after its last task; see `Execution.wait_state`
     begun_task json,  -- `task` of the job before an edit, and the `attempt` that continues with it
     -- Scheduled time that the task gets from the repeated run or its workflow. The run does not count for that time.
     kept_time timestamptz,

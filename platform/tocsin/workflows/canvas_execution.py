@@ -15,8 +15,9 @@ from typing import Any
 from tocsin.model.celery_task import ERRBACK_TASK
 from tocsin.workflows import celery_values
 from tocsin.workflows.canvas_plan import Call, Chain, Chord, Group, Node, checked_plan
-from tocsin.workflows.decisions import LOGGER_NAME, current
+from tocsin.workflows.decisions import LOGGER_NAME
 from tocsin.workflows.errors import ActivityError
+from tocsin.workflows.execution import current
 from tocsin.workflows.options import ActivityOptions, changed
 
 OPTIONS = changed(ActivityOptions(), {"timeout": "1h", "max_attempts": 3}, "a Celery task")

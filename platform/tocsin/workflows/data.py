@@ -1,8 +1,8 @@
 """Arguments and results of workflows: JSON between processes, the types of the function's annotations inside.
 
 The sender reads each value back as its receiver will, and compares. It stores plain JSON if that arrives equal and
-with its type, otherwise the tagged form of `round_trip`, and refuses a value for which neither does. Chapters before
-rules 3 write plain JSON with the checks of their time, because a replay compares it with their history.
+with its type, otherwise the tagged form of `round_trip`, and refuses a value for which neither does. Chapters without
+`Rules.checks_round_trip` write plain JSON with the checks of their time, because a replay compares it.
 
 A value is encoded once, when it is received. Code always gets a new copy, so changes to the copy do not affect
 the history, and the first execution gets the same values as each replay.
@@ -23,11 +23,11 @@ from pydantic import BaseModel, PydanticUserError, TypeAdapter, ValidationError
 from tocsin.workflows import round_trip
 from tocsin.workflows.declared import MAX_CACHED, Declared, declared_by, shape_of
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.plain_json import fresh as fresh
 from tocsin.workflows.plain_json import is_simple, sort_key
 from tocsin.workflows.plain_json import quoted as quoted
 from tocsin.workflows.plain_json import to_json as to_json
+from tocsin.workflows.rules import chapter_rules
 from tocsin.workflows.signatures import UNRESOLVED_FIX, Signature, signature_of
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
@@ -44,7 +44,7 @@ def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str,
     if not kwargs and len(args) == signature.plain_count and all(map(is_simple, args)):
         return {"args": list(args), "kwargs": {}}
     bound = signature.parameters.bind(*args, **kwargs)
-    if chapter_rules.get() < 3:
+    if not chapter_rules.get().checks_round_trip:
         return _pack_unchecked(signature, bound)
     for name, value in bound.arguments.items():
         bound.arguments[name] = _each(signature, name, partial(_argument, signature, name), value)
@@ -59,7 +59,7 @@ def pack_result(function: Callable[..., Any], result: Any, *, is_public: bool = 
     if is_simple(result):
         return result
     signature = signature_of(function)
-    if chapter_rules.get() < 3:
+    if not chapter_rules.get().checks_round_trip:
         if _has_union(signature.types.get("return", Any)):
             _refuse_changed_class(result, partial(result_of, function), "the result")
         return to_json(result)
@@ -174,7 +174,7 @@ def _fields(value: Any) -> list[Any] | None:
     return None
 
 
-# Chapters before rules 3. Their code may have caught these errors, so the checks and texts must stay the same.
+# Chapters without `checks_round_trip`. Their code may have caught these errors, so the texts must stay the same.
 
 
 def _pack_unchecked(signature: Signature, bound: inspect.BoundArguments) -> Values:
@@ -274,7 +274,7 @@ def _validated(declared: Declared, value: Any) -> Any:
     try:
         return declared.adapter.validate_python(value)
     except ValidationError as error:
-        if chapter_rules.get() < 3:
+        if not chapter_rules.get().checks_round_trip:
             raise
         try:  # strict types accept their JSON form only in this mode
             return declared.adapter.validate_json(json.dumps(value, default=str))

@@ -19,14 +19,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
-from inspect import iscoroutinefunction
-from typing import Any, NoReturn, Self, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
-from tocsin.workflows import data, messages
+from tocsin.workflows import data
 from tocsin.workflows.added_fields import RecordClasses
-from tocsin.workflows.definitions import Activity, Workflow, activities, caller, calling_workflow
+from tocsin.workflows.definitions import Activity, Workflow, activities
 from tocsin.workflows.errors import (
     ActivityError,
     OutsideError,
@@ -37,12 +36,13 @@ from tocsin.workflows.errors import (
     raised_again,
     traceback_of,
 )
-from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, RULES, Event, Kind
+from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, Event, Kind
 from tocsin.workflows.identity import CallKeys, current_update, key_fields
 from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
 from tocsin.workflows.options import ActivityOptions
 from tocsin.workflows.plain_json import json_size, observer
 from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of, signature_of
+from tocsin.workflows.rules import CURRENT_RULES
 from tocsin.workflows.timers import Timers
 
 log = logging.getLogger(__name__)
@@ -56,11 +56,6 @@ class ReadOnly(Enum):
 
     QUERY = "a query or validator"
     SIDE_EFFECT = "a side effect"
-
-
-def current(name: str) -> Decisions:
-    """Return the workflow whose code runs. Raises OutsideError outside of workflows."""
-    return cast(Decisions, calling_workflow(name))
 
 
 class ContinueAsNew(BaseException):
@@ -91,9 +86,9 @@ class Decisions(ABC):
         # New items of the stream, each with the number of the last event before it. They are not events.
         self._emitted: list[tuple[int, Any]] = []
         self.events = 0  # number of the last event in the history
-        # Value of `events` at the last input; counts this chapter only, see `history.RULES`.
+        # Value of `events` at the last input; see `Rules.counts_events_by_chapter`.
         self.events_seen = 0
-        self.chapter, self.rules = 1, RULES
+        self.chapter, self.rules = 1, CURRENT_RULES
         self.deadline: datetime | None = None  # the worker ends the workflow at this time
         self.ended = False
         self._replaying = False
@@ -114,7 +109,7 @@ class Decisions(ABC):
         self._seq_after_error = 0  # number of the request that follows invalid unrecorded arguments
         self._script: Script | None = None  # during a repair
         # Differs from `run_id` in a history that a reset has copied from another run.
-        self._own_run_id = self.last_run_id = run_id
+        self.own_run_id = self.last_run_id = run_id
         self._read_only: ReadOnly | None = None  # set while such a function runs
         self._is_in_condition = False  # a condition of `until` runs, which is outside of the loop
         self._has_lost_decision = False  # a task has decided something after the workflow's end
@@ -131,16 +126,13 @@ class Decisions(ABC):
         self._seq_before_step = self._seq
         self._is_volatile = False
         self.is_large = False  # the last input had `long`
-        self._loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
-        self._loop.now = now
+        self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
+        self.loop.now = now
         self._conditions: list[tuple[Callable[[], object], asyncio.Future[Any]]] = []
         self._patched: dict[str, bool] = {}
-        self._handling: set[asyncio.Task[Any]] = set()  # running functions of signals and updates
         self._random: random.Random | None = None
         self._seed = self.run_id
-        self.handlers = messages.Handlers()
         self._context: Context = copy_context()
-        self._context.run(caller.set, self)
         self._context.run(observer.set, self._note_classes)
         self.is_leaving = False  # the code has computed the arguments of the next chapter
 
@@ -166,32 +158,32 @@ class Decisions(ABC):
             return not self._script.is_open
         return self._replaying and (self._open_after is None or len(self._decided) < self._open_after)
 
-    def _task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def start_task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Start a task of the workflow."""
-        return self._context.run(self._loop.create_task, work)
+        return self._context.run(self.loop.create_task, work)
 
-    def _handler_task(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Start a task that handles a signal or an update."""
-        task = self._task(work)
-        self._handling.add(task)
-        task.add_done_callback(self._handling.discard)
+    def call(self, function: Callable[..., T], *args: Any) -> T:
+        """Call a function with the context variables of the workflow's code."""
+        return self._context.run(function, *args)
+
+    def call_read_only(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Call a function that must not change the workflow."""
+        is_volatile = self._is_volatile
+        try:
+            with self.looking(ReadOnly.QUERY):
+                return self.call(function, *args)
+        finally:
+            self._is_volatile = is_volatile
 
     @property
-    def all_handlers_finished(self) -> bool:
-        """Whether no function of a signal or an update is still running."""
-        return not self._handling
-
-    @property
-    def other_handlers_run(self) -> bool:
-        """Whether a function of a signal or an update is running in another task than the caller's."""
-        return any(
-            not task.done() and task is not asyncio.current_task(self._loop) for task in self._handling
-        )
+    @abstractmethod
+    def is_finishing(self) -> bool:
+        """Whether only functions of signals and updates still run before the next chapter."""
 
     @property
     def now(self) -> datetime:
         """Time of the last input."""
-        return from_micros(round(self._loop.now * 1_000_000))
+        return from_micros(round(self.loop.now * 1_000_000))
 
     @property
     def wakes_at(self) -> datetime | None:
@@ -225,9 +217,9 @@ class Decisions(ABC):
         """Raise ReadOnlyError in a read-only function, and OutsideError in code of another workflow."""
         if self._read_only:
             raise ReadOnlyError(f"{self._read_only.value} cannot start or wait for anything")
-        if self._loop.closed:
+        if self.loop.closed:
             raise Closed
-        if not self._loop.is_at_work:
+        if not self.loop.is_at_work:
             raise OutsideError("this workflow is not running: its code was called by another one")
 
     @contextmanager
@@ -247,7 +239,7 @@ class Decisions(ABC):
     def within_limit(self, value: T, subject: str) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
         size = json_size(value)
-        if size > MAX_VALUE_BYTES and self.rules >= 3:
+        if size > MAX_VALUE_BYTES and self.rules.limits_value_size:
             raise PermanentError(
                 f"{subject}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. "
                 "Store the data elsewhere "
@@ -259,12 +251,12 @@ class Decisions(ABC):
         """Add a decision. `arguments` are those of an activity that does not record them."""
         if kind in NUMBERED:
             self._seq += 1
-            block = self._loop.causes.cleanup()
+            block = self.loop.causes.cleanup()
             fields = {"seq": self._seq, **fields, **({"cleanup": block} if block else {})}
         event = Event(kind=kind, at=self.now, data=fields, arguments=arguments)
-        if not (self.ended or self._loop.closed):
+        if not (self.ended or self.loop.closed):
             self._decided.append(event)
-        elif not self._loop.closed and kind is not Kind.DROPPED:
+        elif not self.loop.closed and kind is not Kind.DROPPED:
             self._has_lost_decision = True
         if self._jumps or self._script:
             self._jump()
@@ -281,10 +273,8 @@ class Decisions(ABC):
             self._jumps.extend({"after": decided, **jump} for jump in self._script.jumps())
         for jump in self._jumps:
             if jump["after"] <= decided:
-                self._before_jump = self._before_jump or (self._loop.now, self.run_id)
-                self._loop.now = max(
-                    self._loop.now, to_micros(datetime.fromisoformat(jump["at"])) / 1_000_000
-                )
+                self._before_jump = self._before_jump or (self.loop.now, self.run_id)
+                self.loop.now = max(self.loop.now, to_micros(datetime.fromisoformat(jump["at"])) / 1_000_000)
                 self.run_id = jump["run"]
 
     def fail(self, error: BaseException, prefix: str = "") -> None:
@@ -293,17 +283,26 @@ class Decisions(ABC):
         if (details := data.details_of(error)) is not None:
             fields["details"] = details
         if not self._replaying:
-            fields |= {"traceback": traceback_of(error), **self._loop.causes.of(error)}
+            fields |= {"traceback": traceback_of(error), **self.loop.causes.of(error)}
         if self.must_log(error):
             log.error(
-                "workflow_failed workflow=%s run_id=%s", self.workflow.name, self._own_run_id, exc_info=error
+                "workflow_failed workflow=%s run_id=%s", self.workflow.name, self.own_run_id, exc_info=error
             )
         self.decide(Kind.FAILED, error=prefix + describe(error), **fields)
         self.ended = True
 
+    def answer_before_end(self, answer: dict[str, Any]) -> None:
+        """Record the outcome of an update that has finished in the last step, after the main function.
+
+        The update of a failed workflow stays open for a repair. So does one whose requests may have been discarded.
+        """
+        ending = self._decided[-1].kind if self._decided else None
+        if ending in (Kind.SUCCEEDED, Kind.CANCELLED) and not self._has_lost_decision:
+            self._decided.insert(-1, Event(kind=Kind.UPDATED, at=self.now, data=answer))
+
     def must_log(self, error: BaseException) -> bool:
         """Return whether an exception of the team's code is new, and not one of a replay or of an interruption."""
-        return not (self.is_replaying or self._loop.closed or isinstance(error, Interrupted))
+        return not (self.is_replaying or self.loop.closed or isinstance(error, Interrupted))
 
     # Activities, children and tasks of other kinds.
 
@@ -374,23 +373,7 @@ class Decisions(ABC):
             return self._request(Kind.CHILD_WANTED, request.function, **fields)
         seq = self._decide_request(Kind.CHILD_WANTED, fields).seq
         self.last_run_id = self._recorded_ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
-        return self._loop.create_future()
-
-    def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn:
-        """End the chapter; the next one gets these arguments."""
-        if self.other_handlers_run and not self.is_replaying:
-            logging.getLogger(LOGGER_NAME).warning(
-                "handlers_running: continue_as_new was called while a signal or an update was handled, whose changes "
-                "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished) "
-                "run_id=%s",
-                self.run_id,
-                extra={"run_id": self.run_id},
-            )
-        values = data.pack(self.workflow.function, args, kwargs)
-        self.within_limit(values, "the arguments of continue_as_new")
-        self.may_decide()
-        self.is_leaving = True
-        raise ContinueAsNew(values)
+        return self.loop.create_future()
 
     def _decide_request(self, kind: Kind, fields: dict[str, Any]) -> Event:
         self.may_decide()
@@ -400,7 +383,7 @@ class Decisions(ABC):
             fields["volatile"] = True
         if self._script is not None or self._earlier_calls:
             self._identify(kind, fields, seq)
-        self._loop.causes.work_started()
+        self.loop.causes.work_started()
         ids = self._recorded_ids.get(seq, {})
         self._keys.reserve(ids)
         if self.origin and not ids and seq > self._last_recorded_request:
@@ -409,17 +392,17 @@ class Decisions(ABC):
 
     def _new_key(self, kind: Kind, fields: dict[str, Any], seq: int) -> dict[str, Any]:
         """Return the fields that identify new work."""
-        reset_run = None if self._own_run_id == self._seed else self._own_run_id
+        reset_run = None if self.own_run_id == self._seed else self.own_run_id
         place = current_update.get() or self.chapter
         key = self._keys.new(self.origin, reset_run, place, signature_of(kind, fields))
         if kind is Kind.CHILD_WANTED:
             return {"origin": key}
-        return {"runId": key, "firstRun": own_run_id(self._own_run_id, seq)}
+        return {"runId": key, "firstRun": own_run_id(self.own_run_id, seq)}
 
     def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
         """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""
-        request = fields | {"cleanup": self._loop.causes.cleanup()}
-        own = {"runId": own_run_id(self._own_run_id, seq)}
+        request = fields | {"cleanup": self.loop.causes.cleanup()}
+        own = {"runId": own_run_id(self.own_run_id, seq)}
         if self._script is not None:
             call = self._script.request(kind, request, seq, own["runId"]) or own
         elif (earlier := self._earlier_calls.take(kind, request)) is not None:
@@ -440,7 +423,7 @@ class Decisions(ABC):
         self._recorded_ids[seq] = key_fields(call) | ({"reused": True} if is_reused else {})
 
     def _request(self, kind: Kind, returns: Callable[..., Any] | None, **fields: Any) -> asyncio.Future[Any]:
-        request, future = self._decide_request(kind, fields), self._loop.create_future()
+        request, future = self._decide_request(kind, fields), self.loop.create_future()
         self._pending[request.seq] = Pending(request, future, returns)
         future.add_done_callback(partial(self._drop_cancelled, request.seq))
         return future
@@ -453,7 +436,7 @@ class Decisions(ABC):
     def _limit_duration(
         self, future: asyncio.Future[Any], seconds: float, callback: Callable[[int], None], seq: int
     ) -> None:
-        timer = self._loop.call_later(seconds, callback, seq)
+        timer = self.loop.call_later(seconds, callback, seq)
         future.add_done_callback(lambda _: timer.cancel())
 
     def _drop_unstarted(self, seq: int) -> None:
@@ -472,7 +455,7 @@ class Decisions(ABC):
         name = pending.request.data["name"]
         # Not an ActivityError, which the code may answer with a fallback.
         error = RepeatError(text) if reason in REFUSALS else ActivityError(name, reason, text, details)
-        self._loop.causes.note(error, pending.request.seq)
+        self.loop.causes.note(error, pending.request.seq)
         pending.future.set_exception(error)
 
     # Called by the loop.
@@ -493,7 +476,7 @@ class Decisions(ABC):
 
     def cancel_timer(self, handle: asyncio.TimerHandle) -> None:
         """Remove a timer."""
-        self._timers.cancel(handle, self._loop.now)
+        self._timers.cancel(handle, self.loop.now)
 
     # Values that are the same in each replay.
 
@@ -544,7 +527,7 @@ class Decisions(ABC):
         self.decide(Kind.NOTED, **note)
         if "error" in note:
             error = raised_again(note["error"])
-            self._loop.causes.note(error, -self._seq)
+            self.loop.causes.note(error, -self._seq)
             raise error
         return data.fresh(note["value"])
 
@@ -554,7 +537,7 @@ class Decisions(ABC):
             with self.looking(ReadOnly.SIDE_EFFECT):
                 return {"value": self.within_limit(data.to_json(function()), "the result of a side effect")}
         except Exception as error:
-            log.exception("side_effect_failed workflow=%s run_id=%s", self.workflow.name, self._own_run_id)
+            log.exception("side_effect_failed workflow=%s run_id=%s", self.workflow.name, self.own_run_id)
             return {"value": None, "error": describe(error)}
 
     def set_labels(self, labels: dict[str, str | None]) -> None:
@@ -583,71 +566,9 @@ class Decisions(ABC):
     def until(self, condition: Callable[[], object]) -> asyncio.Future[Any]:
         """Return a future that is done when the condition is true after an input."""
         self.may_decide()
-        future = self._loop.create_future()
+        future = self.loop.create_future()
         self._conditions.append((condition, future))
         return future
-
-    # Signals.
-
-    def take_signals(self, name: str, function: Callable[..., Any]) -> None:
-        """Set the function for signals of this name, and pass it those that arrived earlier."""
-        self.may_decide()
-        self.handlers.signals[name] = function
-        self.handlers.has_new_function = True
-        for signal in (
-            self._deliverable_signals() if self.rules >= 3 else self.handlers.take_early(Kind.SIGNAL, name)
-        ):
-            function = self.handlers.signals[signal["name"]]
-            if self.rules < 2 or not messages.has_its_variables(function):
-                self._handler_task(self._handle(function, signal))
-            elif (coroutine := self._call(function, signal)) is not None:
-                self._handler_task(self._finish(coroutine, signal))
-
-    def _deliverable_signals(self) -> Iterator[dict[str, Any]]:
-        """Remove and yield the first waiting signals whose functions can run now; others wait for the next pause."""
-        place = 0
-        while place < len(self.handlers.early):
-            kind, signal = self.handlers.early[place]
-            function = self.handlers.signals.get(signal["name"]) if kind is Kind.SIGNAL else None
-            if function is None and signal["name"] not in messages.names_in(self.workflow.function):
-                place += 1
-            elif (
-                function is None or iscoroutinefunction(function) or not messages.has_its_variables(function)
-            ):
-                return
-            else:
-                del self.handlers.early[place]
-                yield signal
-
-    async def _handle(self, function: Callable[..., Any], signal: dict[str, Any]) -> None:
-        if (coroutine := self._call(function, signal)) is not None:
-            await self._finish(coroutine, signal)
-
-    def _call(self, function: Callable[..., Any], signal: dict[str, Any]) -> Coroutine[Any, Any, Any] | None:
-        """Call the function of a signal; return the coroutine of an async one. Refuse invalid arguments."""
-        try:
-            args, kwargs = self.arguments(function, signal)
-        except (TypeError, ValueError) as error:
-            self.decide(Kind.REFUSED, name=signal["name"], error=str(error))
-            return None
-        with self._failing_with(signal):
-            result = function(*args, **kwargs)
-            return result if asyncio.iscoroutine(result) else None
-        return None
-
-    async def _finish(self, coroutine: Coroutine[Any, Any, Any], signal: dict[str, Any]) -> None:
-        with self._failing_with(signal):
-            await coroutine
-
-    @contextmanager
-    def _failing_with(self, signal: dict[str, Any]) -> Iterator[None]:
-        """Fail the workflow if the function of a signal raises."""
-        try:
-            yield
-        except (ContinueAsNew, asyncio.CancelledError, Closed, GeneratorExit):
-            raise
-        except BaseException as error:
-            self.fail(error, f"signal {signal['name']}: ")
 
     def arguments(
         self, function: Callable[..., Any], values: data.Values
@@ -657,7 +578,7 @@ class Decisions(ABC):
         Computed defaults, such as an ID, are recorded, so that a replay gets the same ones. A replay follows the
         history, whose release may not have had the same fields.
         """
-        if self.rules < 2:
+        if not self.rules.records_defaults:
             return data.unpack(function, values)
 
         def complete() -> data.Values:

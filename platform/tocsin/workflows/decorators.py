@@ -29,7 +29,7 @@ from uuid import UUID
 from tocsin.workflows import data, hooks, messages, steps
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
-from tocsin.workflows.decisions import LOGGER_NAME, Decisions, current
+from tocsin.workflows.decisions import LOGGER_NAME
 from tocsin.workflows.definitions import (
     Activity,
     Workflow,
@@ -38,6 +38,7 @@ from tocsin.workflows.definitions import (
     when_awaited,
 )
 from tocsin.workflows.errors import OutsideError, PermanentError
+from tocsin.workflows.execution import Execution, current
 from tocsin.workflows.history import MAX_ITEM_BYTES, WARN_EVENTS
 from tocsin.workflows.messages import Method
 from tocsin.workflows.options import (
@@ -79,7 +80,7 @@ class WorkflowLogger(logging.LoggerAdapter[logging.Logger]):
         return f"{msg} run_id={workflow.run_id}", {**kwargs, "extra": extra}
 
 
-def _running() -> Decisions | None:
+def _running() -> Execution | None:
     try:
         return current("workflow.logger")
     except OutsideError:
@@ -265,7 +266,7 @@ class WorkflowApi:
 
             await workflow.until(workflow.all_handlers_finished)
         """
-        return current("workflow.all_handlers_finished").all_handlers_finished
+        return current("workflow.all_handlers_finished").mailbox.all_handlers_finished
 
     def task(
         self, *, options: dict[str, Any] | None = None, **task: dict[str, Any]
@@ -323,7 +324,7 @@ class WorkflowApi:
 
         The function also receives the signals that arrived before its definition.
         """
-        current("workflow.signal").take_signals(function.__name__, function)
+        current("workflow.signal").mailbox.define_signal(function.__name__, function)
         return function
 
     def query(self, function: F) -> F:
@@ -332,7 +333,7 @@ class WorkflowApi:
         The function must not change the workflow.
         """
         current_workflow = current("workflow.query")
-        current_workflow.handlers.queries[function.__name__] = messages.plain(function, "a query")
+        current_workflow.mailbox.queries[function.__name__] = messages.plain(function, "a query")
         return function
 
     def update(self, function: Callable[P, R]) -> messages.Update[P, R]:
@@ -342,8 +343,7 @@ class WorkflowApi:
         update by raising.
         """
         update = messages.Update(function)
-        handlers = current("workflow.update").handlers
-        handlers.updates[function.__name__], handlers.has_new_function = update, True
+        current("workflow.update").mailbox.define_update(function.__name__, update)
         return update
 
 

@@ -23,7 +23,6 @@ from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack
 
 from tocsin.workflows import data
 from tocsin.workflows.errors import OutsideError
-from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.options import (
     NOT_GIVEN,
@@ -39,13 +38,14 @@ from tocsin.workflows.options import (
 )
 from tocsin.workflows.options import ActivityOptions as ActivityOptions
 from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
+from tocsin.workflows.rules import chapter_rules
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 class Caller(Protocol):
-    """Workflow whose code runs, as the activities and workflows that it calls need it; see `Decisions`."""
+    """Workflow whose code runs, as the activities and workflows that it calls need it; see `Execution`."""
 
     workflow: Workflow[..., Any]
     last_run_id: str
@@ -320,7 +320,7 @@ def _register(registry: dict[str, Any], definition: Any) -> None:
 
 def _refuse_replaced(registry: dict[str, Any], definition: Activity[..., Any] | Workflow[..., Any]) -> None:
     """Raise ValueError if a later definition outside of an import took the name, and would be executed instead."""
-    if definition.module is not None or chapter_rules.get() < 3:
+    if definition.module is not None or not chapter_rules.get().refuses_replaced_definitions:
         return
     if _differ(definition.function, registry.get(definition.name, definition).function):
         raise _name_in_use(definition.name)

@@ -25,32 +25,33 @@ from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice, takewhile
-from typing import Any
+from typing import Any, NoReturn, cast
 
 from tocsin.clock import to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
-from tocsin.workflows.decisions import ContinueAsNew, Pending
-from tocsin.workflows.definitions import Workflow
+from tocsin.workflows.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending
+from tocsin.workflows.definitions import Workflow, caller, calling_workflow
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError
 from tocsin.workflows.history import (
     ENDINGS,
     ENDS_OF_REQUESTS,
     INPUTS,
     MAX_EVENTS,
+    MAX_STORED_NAMES,
     MESSAGES,
-    RULES,
     WARN_BYTES,
     Event,
     Kind,
-    chapter_rules,
 )
 from tocsin.workflows.identity import KEY_FIELDS, key_fields
 from tocsin.workflows.loop import Wrapper
+from tocsin.workflows.mailbox import Mailbox
 from tocsin.workflows.memory import reachable_bytes
 from tocsin.workflows.plain_json import json_size
-from tocsin.workflows.receiver import Receiver
 from tocsin.workflows.repair import EarlierCalls, Script, corrected_key, outcome_of, without
+from tocsin.workflows.rules import CURRENT_RULES, Rules, chapter_rules, rules_of_chapter
+from tocsin.workflows.stacks import short_stacks
 from tocsin.workflows.timers import is_limit
 
 log = logging.getLogger(__name__)
@@ -62,11 +63,17 @@ _IDS = (*KEY_FIELDS, "origin", "reused")  # data of a request that a replay take
 _AGAIN = {"again": True, "known": True}
 
 
-class Execution(Receiver):
+def current(name: str) -> Execution:
+    """Return the workflow whose code runs. Raises OutsideError outside of workflows."""
+    return cast(Execution, calling_workflow(name))
+
+
+class Execution(Decisions):
     """Workflow in memory, whose code waits for the next input."""
 
     def __init__(self, workflow: Workflow[..., Any], run_id: str) -> None:
         super().__init__(workflow, run_id)
+        self.mailbox = Mailbox(self)
         self.last: Event | None = None  # last event of the history
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
@@ -77,6 +84,9 @@ class Execution(Receiver):
 
     def _clear(self, now: float = 0.0) -> None:
         super()._clear(now)
+        self._context.run(caller.set, self)
+        self._main: asyncio.Task[Any] | None = None
+        self._next_values: data.Values | None = None  # arguments of the next chapter
         self._code: _Code | None = None
         self._cancelled: str | None = None
         self._cancel_next: str | None = None  # request that the code has not received yet
@@ -105,16 +115,52 @@ class Execution(Receiver):
     @property
     def has_tasks(self) -> bool:
         """Whether tasks of the code have not ended."""
-        return bool(self._loop.waiting)
+        return bool(self.loop.waiting)
+
+    @property
+    def is_finishing(self) -> bool:
+        """Whether only functions of signals and updates still run before the next chapter."""
+        return self._next_values is not None and self._main is not None and self._main.done()
+
+    @property
+    def survived_interruptions(self) -> int:
+        """Number of interruptions that have not failed the workflow task; any thread."""
+        return self.mailbox.survived_interruptions
+
+    def wait_state(self, *, with_source: bool) -> dict[str, Any]:
+        """Return where the code waits, its handlers, its pending timers, and messages that have no handler yet.
+
+        `events` is the length of the history, which shows whether a worker of an earlier release has continued it.
+        `cancelled` has the times at which the last timers were cancelled, which the history does not record.
+        """
+        cancelled = {"cancelled": dict(self._timers.cancelled)} if self._timers.cancelled else {}
+        mailbox, unhandled = self.mailbox, self.mailbox.unhandled_names
+        if self.ended:
+            names = [name for name in unhandled if name not in mailbox.signals][:MAX_STORED_NAMES]
+            return {"unhandled": names, **cancelled} if names else cancelled
+        lists: dict[str, Any] = {
+            "stacks": short_stacks(self.loop.waiting, with_source=with_source),
+            "signals": mailbox.signals,
+            "queries": mailbox.queries,
+            "updates": mailbox.updates,
+            "timers": self._timers,
+            "unhandled": unhandled,
+        }
+        state = {name: list(islice(items, MAX_STORED_NAMES)) for name, items in lists.items() if items}
+        return {"events": self.events, **state, **cancelled}
+
+    def query(self, name: str, values: data.Values) -> Any:
+        """Return the result of a query; see `Mailbox.query`."""
+        return self.mailbox.query(name, values)
 
     def variable_bytes(self) -> int:
         """Return an estimate of the memory that the variables of the code use."""
-        return reachable_bytes(task.get_coro() for task in self._loop.waiting)
+        return reachable_bytes(task.get_coro() for task in self.loop.waiting)
 
     def close(self) -> None:
         """Discard the execution without running the code's cleanup: another process continues the workflow."""
         self.ended = True
-        self._loop.close()
+        self.loop.close()
         # Without these cycles, the execution is freed now instead of by the garbage collector.
         self._main = self._code = None
         self._context = Context()
@@ -137,22 +183,22 @@ class Execution(Receiver):
         """
         events, is_new = list(history), self._main is None
         delivered, repeated = messages.delivery_by_name(events)
-        if repeated & self._delivered_names:
+        if repeated & self.mailbox.delivered_names:
             raise self._differs("a repeated signal", "nothing")
         position = (self.events, self.began, self.began_before, self.workflow_id, self.origin)
-        candidates, errors = [self._delivered_names | delivered], list[DeterminismError]()
+        candidates, errors = [self.mailbox.delivered_names | delivered], list[DeterminismError]()
         for names in islice(candidates, _MAX_REPLAYS if is_new else 1):
             if errors:
                 self.close()
-                Execution.__init__(self, self.workflow, self._own_run_id)
+                Execution.__init__(self, self.workflow, self.own_run_id)
                 self.events, self.began, self.began_before, self.workflow_id, self.origin = position
-            self._delivered_names = names
+            self.mailbox.delivered_names = names
             try:
                 yield from self._replay_events(events, open_end)
                 return
             except DeterminismError as error:
                 errors.append(error)
-                postponed = sorted({signal["name"] for signal in self._postponed} - repeated)
+                postponed = sorted({signal["name"] for signal in self.mailbox.postponed} - repeated)
                 candidates += [names | {name} for name in postponed if names | {name} not in candidates]
         raise max(errors, key=lambda error: error.place)
 
@@ -166,7 +212,7 @@ class Execution(Receiver):
             for place, event in enumerate(events):
                 self._count(event)
                 if event.kind in (Kind.STARTED, Kind.CONTINUED):
-                    chapter, rules = event.data.get("chapter", 1), event.data.get("rules", 1)
+                    chapter, rules = event.data.get("chapter", 1), rules_of_chapter(event.data)
                 if event.kind in INPUTS or self._main is None:
                     yield
                     self._expect_no_decision(str(event))
@@ -181,7 +227,7 @@ class Execution(Receiver):
                 self.events += 1
                 self._expect_no_decision("not there")
                 self.events -= 1
-            self._expect_functions()
+            self.mailbox.expect_functions()
         finally:
             self._replaying, self._open_after = False, None
 
@@ -208,7 +254,7 @@ class Execution(Receiver):
                 case Kind.PATCHED:
                     self._changes[chapter].add(event.data["name"])
                 case Kind.UPDATED if event.data.get("refused"):
-                    self._refusals[event.data["id"]] = event.data
+                    self.mailbox.refusals[event.data["id"]] = event.data
 
     def answer(self, inputs: Sequence[Event]) -> list[Event]:
         """Pass inputs to the code in their order; return the events to add to the history.
@@ -220,11 +266,14 @@ class Execution(Receiver):
         if not self._compares_values:
             self._classes.forget_inputs()
         inputs = _with_early_messages(inputs)
-        if self._postponed or any(event.precedes for event in inputs):
+        if self.mailbox.postponed or any(event.precedes for event in inputs):
             opening = list(takewhile(lambda event: event.kind in _OPENINGS, inputs))
             new_events += [stored for event in opening if not self.ended for stored in self._step(event)]
             inputs = inputs[len(opening) :]
-            first = [Event(kind=Kind.SIGNAL, at=self.now, data=signal | _AGAIN) for signal in self._postponed]
+            first = [
+                Event(kind=Kind.SIGNAL, at=self.now, data=signal | _AGAIN)
+                for signal in self.mailbox.postponed
+            ]
             if any(event.precedes for event in inputs):
                 first += [event for event in inputs if event.kind in MESSAGES]
                 inputs = [event for event in inputs if event.kind not in MESSAGES]
@@ -255,7 +304,7 @@ class Execution(Receiver):
             case Kind.SIGNAL:  # a reset delivers both the signal and its repetition
                 return not (event.item and "again" in event.data)
             case Kind.UPDATE:
-                return event.data["id"] not in self._update_ids
+                return not self.mailbox.has_received(event.data["id"])
             case Kind.CANCEL:  # it would interrupt the cleanup; code that continues calls `uncancel`
                 return self._cancelled is None or self._main is None or not self._main.cancelling()
         return True
@@ -272,11 +321,7 @@ class Execution(Receiver):
         elif "long" in event.data and self._script is None:  # a message that a reset delivers again
             event = replace(event, data=without(event.data, "long"))
         if self._script is None:
-            for signal in [event.data] if event.kind is Kind.SIGNAL else event.data.get("signals", ()):
-                signal["known"] = self._has_name(signal)
-                signal.pop("unhandled", None)
-            if event.kind is Kind.SIGNAL and event.data["name"] not in self.handlers.signals:
-                event.data["unhandled"] = True
+            self.mailbox.mark_signals(event)
         self._count(event)
         self._apply(event)
         return [event, *self._take_decided()]
@@ -329,8 +374,8 @@ class Execution(Receiver):
         The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
         Raises RepeatError.
         """
-        self._script = progress = Script(script, self._own_run_id, reset.at.isoformat(), self._classes)
-        self._refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
+        self._script = progress = Script(script, self.own_run_id, reset.at.isoformat(), self._classes)
+        self.mailbox.refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
         events, steps = self._take_decided(), deque(script["steps"])
         while not self.ended:
             if self.events + 1 == precedes:
@@ -423,33 +468,32 @@ class Execution(Receiver):
         self._earlier_calls = EarlierCalls(
             (call for call in reset.get("calls", ()) if "seq" not in call), self._classes
         )
-        self.run_id = reset.get("to", self._own_run_id)
+        self.run_id = reset.get("to", self.own_run_id)
         self.deadline = datetime.fromisoformat(reset["deadline"]) if reset.get("deadline") else None
 
     # Inputs.
 
     def _apply(self, event: Event) -> None:
-        self.events_seen = self.chapter_events if self.rules >= 2 else self.events
-        self._loop.now, self.run_id = self._before_jump or (self._loop.now, self.run_id)
-        self._loop.now = max(self._loop.now, to_micros(event.at) / 1_000_000)
+        self.events_seen = self.chapter_events if self.rules.counts_events_by_chapter else self.events
+        self.loop.now, self.run_id = self._before_jump or (self.loop.now, self.run_id)
+        self.loop.now = max(self.loop.now, to_micros(event.at) / 1_000_000)
         self._before_jump, self._is_volatile = None, False
-        self._loop.causes.step += 1
+        self.loop.causes.step += 1
         self.is_large, self._input_number = "long" in event.data, self.events
-        backlog = self._loop.backlog
+        backlog = self.loop.backlog
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
                 self._begin(event.data)
             case Kind.TIMER_FIRED if (handle := self._timers.pop(event.seq)) is not None:
                 if is_limit(handle):
-                    self._loop.causes.limit_expired(event.seq)
-                self._loop.fire(handle)
+                    self.loop.causes.limit_expired(event.seq)
+                self.loop.fire(handle)
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.pop(event.seq, None)
                 self._end(self._pending.pop(event.seq), event.data)
             case Kind.SIGNAL | Kind.UPDATE:
                 self._jumps = []
-                if not self._postpones(event.data):
-                    self._receive(event.kind, event.data)
+                self.mailbox.receive(event)
             case Kind.CANCEL:
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
             case Kind.RESET:
@@ -457,24 +501,23 @@ class Execution(Receiver):
         self._jumps, self._seq_before_step = event.data.get("jumps", []), self._seq
         if "jumps" in event.data:
             self._jump()
-        if self._is_joined or "joined" in event.data:
-            self._loop.run_newest(backlog)
-        self._is_joined = "joined" in event.data
-        if not self._is_joined:
+        if self.mailbox.is_joined or "joined" in event.data:
+            self.loop.run_newest(backlog)
+        self.mailbox.is_joined = "joined" in event.data
+        if not self.mailbox.is_joined:
             self._settle()
 
     def _settle(self) -> None:
         """Run until all tasks wait and no condition has become true."""
         while True:
-            self._loop.run()
-            if self.rules >= 3 and self.handlers.has_new_function:
-                self._deliver_early()
+            self.loop.run()
+            if self.mailbox.deliver_waiting() or (self._conditions and self._meet_condition()):
                 continue
-            if (self._conditions and self._meet_condition()) or self._take_early_updates() or self._cancel():
+            if self.mailbox.deliver_unordered_updates() or self._cancel():
                 continue
             if self._failed_tasks:
                 self._log_failed_tasks()
-            if self._next_values is None or not self._is_finishing or self._waits_for_handlers:
+            if self._next_values is None or not self.is_finishing or self._waits_for_handlers:
                 return
             self._continue(self._next_values)
             if self.has_left:
@@ -485,7 +528,7 @@ class Execution(Receiver):
         tasks, self._failed_tasks = self._failed_tasks, []
         for task in tasks:
             if task._log_traceback and (error := task._exception) is not None and self.must_log(error):
-                name, run_id = self.workflow.name, self._own_run_id
+                name, run_id = self.workflow.name, self.own_run_id
                 log.error("background_task_failed workflow=%s run_id=%s", name, run_id, exc_info=error)
 
     def _meet_condition(self) -> bool:
@@ -507,30 +550,30 @@ class Execution(Receiver):
     def _begin(self, first: dict[str, Any]) -> None:
         """Start a chapter with the data of its first event."""
         if self._main is not None:
-            previous_loop, self._pending = self._loop, {}
+            previous_loop, self._pending = self.loop, {}
             previous_loop.close()
             self._clear(previous_loop.now)
-        self.chapter, self.rules = first.get("chapter", 1), first.get("rules", 1)
+            self.mailbox.clear()
+        self.chapter, self.rules = first.get("chapter", 1), rules_of_chapter(first)
         self._context.run(chapter_rules.set, self.rules)
         self.attempt = first.get("attempt", 1)
         self.workflow_id, self.context = first.get("workflowId", self.workflow_id), first.get("context", {})
         self.deadline = datetime.fromisoformat(first["deadline"]) if first.get("deadline") else None
-        seed = first.get("seed", self._own_run_id)
-        self.run_id = first.get("run", seed if self.chapter == 1 else self._own_run_id)
-        self.events_seen = 1 if self.rules >= 2 else self.events
-        self._loop.cleans_up = self.rules >= 2
-        if self.rules >= 2:
+        seed = first.get("seed", self.own_run_id)
+        self.run_id = first.get("run", seed if self.chapter == 1 else self.own_run_id)
+        self.events_seen = 1 if self.rules.counts_events_by_chapter else self.events
+        self.loop.cleans_up = self.rules.closes_generators
+        if self.rules.keeps_decimal_context:
             self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
         self._seed, self.origin = seed, first.get("origin", self.origin)
         self._recorded_ids = {seq: ids for seq, ids in self._recorded_ids.items() if seq > self._seq}
         self._python = first.get("python", "")
         self._cancel_next = first.get("cancel")
-        self.handlers.early.extend(item for item in messages.listed_in(first) if not self._postpones(item[1]))
-        self._update_ids.update(update["id"] for update in first.get("updates", ()))
-        self._loop.causes.step, self._cancelled = 0, first.get("cancelled")
+        self.mailbox.begin_chapter(first)
+        self.loop.causes.step, self._cancelled = 0, first.get("cancelled")
         self._code = _Code(self._run(first))
-        self._main = self._task(self._code)
+        self._main = self.start_task(self._code)
 
     async def _run(self, values: data.Values) -> None:
         try:
@@ -548,7 +591,7 @@ class Execution(Receiver):
 
     def _end_with(self, error: BaseException) -> None:
         """End the chapter with the exception that its code raised."""
-        if not self._loop.is_at_work:  # closed, or garbage collected
+        if not self.loop.is_at_work:  # closed, or garbage collected
             return
         if isinstance(error, ContinueAsNew):
             self._next_values = error.values
@@ -564,12 +607,28 @@ class Execution(Receiver):
 
     def _cancel(self) -> bool:
         """Pass a cancellation request to the code, after its start."""
-        if self._cancel_next is None or self._main is None or self._is_finishing:
+        if self._cancel_next is None or self._main is None or self.is_finishing:
             return False
         self._cancelled, self._cancel_next = self._cancel_next, None
         return self._main.cancel(self._cancelled)
 
     # End of a chapter. `continued` is its last decision.
+
+    def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn:
+        """End the chapter; the next one gets these arguments."""
+        if self.mailbox.other_handlers_run and not self.is_replaying:
+            logging.getLogger(LOGGER_NAME).warning(
+                "handlers_running: continue_as_new was called while a signal or an update was handled, whose changes "
+                "will not reach the next chapter; first await workflow.until(workflow.all_handlers_finished) "
+                "run_id=%s",
+                self.run_id,
+                extra={"run_id": self.run_id},
+            )
+        values = data.pack(self.workflow.function, args, kwargs)
+        self.within_limit(values, "the arguments of continue_as_new")
+        self.may_decide()
+        self.is_leaving = True
+        raise ContinueAsNew(values)
 
     def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
         """Also end the main function when another task continues as new.
@@ -590,12 +649,10 @@ class Execution(Receiver):
 
     @property
     def _waits_for_handlers(self) -> bool:
-        return bool(self._handling and (self._pending or self._timers))
+        return not self.mailbox.all_handlers_finished and bool(self._pending or self._timers)
 
     def _continue(self, values: data.Values) -> None:
-        for number in self._unanswered:
-            error = "the workflow continued as new while this update was still waiting"
-            self.decide(Kind.UPDATED, id=number, error=error)
+        waiting = self.mailbox.end_chapter()
         optional_fields: dict[str, Any] = {
             "workflowId": self.workflow_id,
             "context": self.context,
@@ -603,11 +660,9 @@ class Execution(Receiver):
             "cancel": self._cancel_next,
             "deadline": self.deadline and self.deadline.isoformat(),
         }
-        waiting = [*((Kind.SIGNAL, signal) for signal in self._postponed), *self.handlers.early]
-        waiting = [(kind, without(message, "again", "joined")) for kind, message in waiting]
         continued = self.decide(
             Kind.CONTINUED, name=self.workflow.name, **values, chapter=self.chapter + 1, after=self._seq,
-            seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=RULES, python=PYTHON,
+            seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=CURRENT_RULES.number, python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
         )  # fmt: skip
         if self.is_superseded and not self._replaying and self._script is None:
@@ -641,7 +696,7 @@ class Execution(Receiver):
         if self._decided:
             raise self._differs(recorded, str(self._decided[0]))
 
-    def _compare(self, recorded: Event, rules: int) -> None:
+    def _compare(self, recorded: Event, rules: Rules) -> None:
         """Check that the next decision is the recorded one."""
         while recorded.kind in ENDINGS and self._decided and "late" in self._decided[0].data:
             self._decided.popleft()  # releases before 0.4.0 have left this update unanswered
@@ -650,7 +705,7 @@ class Execution(Receiver):
             recorded.kind, recorded.seq, recorded.data.get("name"),
         ):  # fmt: skip
             raise self._differs(str(recorded), str(decision or "nothing"))
-        if rules >= 2 and "recordArgs" not in recorded.data and "recordArgs" not in decision.data:
+        if rules.compares_values and "recordArgs" not in recorded.data and "recordArgs" not in decision.data:
             for name in _VALUES:
                 if not self._classes.are_same(recorded.data.get(name), decision.data.get(name)):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))
@@ -674,7 +729,7 @@ def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:
     if not inputs or inputs[0].kind not in (Kind.STARTED, Kind.CONTINUED):
         return inputs
     first, *later = inputs
-    fields = {**first.data, "rules": RULES, "python": PYTHON}
+    fields = {**first.data, "rules": CURRENT_RULES.number, "python": PYTHON}
     cancel = next((event for event in later if event.kind is Kind.CANCEL), None)
     if cancel is not None and not fields.get("begun"):
         fields["cancelled"] = cancel.data.get("reason") or "cancelled on request"

@@ -6,30 +6,12 @@ decisions. The inputs are therefore enough to restore a workflow, and the decisi
 matches. Each decision is stored between the input that caused it and the next one.
 
 A workflow that continues as new starts a *chapter*: its last decision is the first input of the next chapter, and
-earlier events are no longer needed.
-
-The first event of a chapter contains the RULES by which it was written, and it is replayed by those. Before rules 4:
-- the functions of a chapter receive messages while its code cleans up after `continue_as_new`,
-- a value that its validator narrows to a subclass is refused.
-
-Before rules 3:
-- values are packed without a check that they arrive unchanged, and have no size limit,
-- waiting signals are delivered by name, and a waiting update is refused when any other update is defined,
-- a validator may be async.
-
-Before rules 2, in chapters that name no rules:
-- the arguments of decisions are not compared,
-- an async generator that is left early does not clean up in a task,
-- the validator of an update runs again, and its changes remain,
-- signals that arrived before their function wait for the next pause of the code,
-- `workflow.info().events` counts all chapters,
-- `decimal` has Python's default settings.
+earlier events are no longer needed. Each chapter has its `rules`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
@@ -40,10 +22,7 @@ WARN_BYTES = 20_000_000  # the same for the JSON of a chapter's events
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
 MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
 MAX_ITEM_BYTES = 256 * 1024  # JSON of an item of a stream
-MAX_STORED_NAMES = 50  # of each list in `Receiver.wait_state`
-RULES = 4
-# The rules of the chapter whose code is running; the current rules outside of workflows.
-chapter_rules: ContextVar[int] = ContextVar("tocsin_rules", default=RULES)
+MAX_STORED_NAMES = 50  # of each list in `Execution.wait_state`
 
 
 class Kind(StrEnum):

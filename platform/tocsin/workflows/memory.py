@@ -11,10 +11,12 @@ from logging import Logger
 from types import CodeType, FrameType, FunctionType, ModuleType
 
 from tocsin.workflows.decisions import Decisions
+from tocsin.workflows.mailbox import Mailbox
 
 MAX_OBJECTS = 5000
 SAMPLE_SIZE = 32  # members that stand for all members of a container
-_SHARED = (type, ModuleType, FunctionType, CodeType, FrameType, Logger, asyncio.AbstractEventLoop, Decisions)
+_ENGINE = (asyncio.AbstractEventLoop, Decisions, Mailbox)
+_SHARED = (type, ModuleType, FunctionType, CodeType, FrameType, Logger, *_ENGINE)
 
 
 def reachable_bytes(roots: Iterable[object]) -> int:

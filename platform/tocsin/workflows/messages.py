@@ -10,9 +10,8 @@ A sender names a message by a text, or by a method of a protocol that declares i
 from __future__ import annotations
 
 import inspect
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Concatenate, Generic, TypeVarTuple, overload
@@ -21,7 +20,8 @@ from typing_extensions import ParamSpec, TypeVar
 
 from tocsin.workflows import data
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.history import Event, Kind, chapter_rules
+from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.rules import chapter_rules
 
 P = ParamSpec("P", default=...)
 R = TypeVar("R", default=Any)
@@ -50,44 +50,25 @@ class Update(Generic[P, R]):
 
         Raises TypeError for an async function.
         """
-        self.check = plain(function, "a validator") if chapter_rules.get() >= 3 else function
+        self.check = (
+            plain(function, "a validator") if chapter_rules.get().refuses_async_validators else function
+        )
         return function
 
     def validate(self, values: data.Values) -> None:
         """Call the validator with the arguments that the update will get. Raises its exceptions."""
         assert self.check is not None
-        is_typed = chapter_rules.get() >= 2 and set(getattr(self.function, "__annotations__", ())) - {
-            "return"
-        }
+        rules = chapter_rules.get()
+        has_types = set(getattr(self.function, "__annotations__", ())) - {"return"}
+        is_typed = has_types and rules.validates_with_update_types
         args, kwargs = data.unpack(self.function if is_typed else self.check, values)
         if inspect.iscoroutine(result := self.check(*args, **kwargs)):
             result.close()
-            if chapter_rules.get() >= 2:
+            if rules.fails_async_validation:
                 raise TypeError("a validator cannot be async")
 
 
 Message = tuple[Kind, dict[str, Any]]  # a signal or an update, with its data
-
-
-@dataclass(slots=True)
-class Handlers:
-    """Functions of one workflow, by name."""
-
-    signals: dict[str, Function] = field(default_factory=dict)
-    queries: dict[str, Function] = field(default_factory=dict)
-    updates: dict[str, Update] = field(default_factory=dict)
-    early: deque[Message] = field(default_factory=deque)  # without a function yet, in the order of arrival
-    has_new_function: bool = False  # since `early` was last searched
-
-    def take_early(self, kind: Kind, name: str | None = None) -> list[dict[str, Any]]:
-        """Remove and return the waiting messages of this kind, and of this name if one is given."""
-        early, self.early, signals = self.early, deque(), []
-        for message in early:
-            if message[0] is kind and name in (None, message[1]["name"]):
-                signals.append(message[1])
-            else:
-                self.early.append(message)
-        return signals
 
 
 def listed(waiting: Iterable[Message]) -> dict[str, list[dict[str, Any]]]:

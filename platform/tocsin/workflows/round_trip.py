@@ -30,8 +30,8 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.plain_json import quoted, sort_key, to_json
+from tocsin.workflows.rules import chapter_rules
 
 CLASS, VALUE = "tocsin/class", "tocsin/value"
 SECRETS = (SecretStr, SecretBytes, Secret)
@@ -84,7 +84,9 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
     if type(sent) in ATOMS and type(received) is type(sent) and sent == received:
         return None
     if type(received) is not type(sent) and isinstance(received, type(sent)) and is_record(type(sent)):
-        sent = declared.narrowed(sent, type(received)) if chapter_rules.get() >= 4 else sent
+        sent = (
+            declared.narrowed(sent, type(received)) if chapter_rules.get().accepts_narrowed_values else sent
+        )
     shape = shape_of(declared, type(sent))
     if shape is None or (shape.kind == "scalar" and isinstance(sent, SECRETS)):
         return None

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from types import MethodType, SimpleNamespace
 from typing import Any, get_type_hints
 
-from tocsin.workflows.history import chapter_rules
+from tocsin.workflows.rules import chapter_rules
 
 UNRESOLVED_FIX = "define or import the name at the top level of the module, not under TYPE_CHECKING"
 
@@ -34,8 +34,8 @@ class Signature:
 
     @property
     def types(self) -> dict[str, Any]:
-        """Annotations by name. Before rules 3, an unresolved annotation switched off all others."""
-        return {} if self.unresolved and chapter_rules.get() < 3 else self.resolved
+        """Annotations by name."""
+        return {} if self.unresolved and not chapter_rules.get().resolves_each_annotation else self.resolved
 
 
 def signature_of(function: Callable[..., Any]) -> Signature:

@@ -55,7 +55,7 @@ def _is_entry(code: CodeType) -> bool:
     """Return whether this is the function of tocsin that calls a workflow or a handler."""
     return PurePath(code.co_filename).parts[-2:] in (
         ("workflows", "execution.py"),
-        ("workflows", "receiver.py"),
+        ("workflows", "mailbox.py"),
     )
 
 

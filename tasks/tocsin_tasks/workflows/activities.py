@@ -51,9 +51,9 @@ from tocsin.workflows.errors import (
     is_permanent,
     traceback_of,
 )
-from tocsin.workflows.history import chapter_rules
 from tocsin.workflows.loading import uses_django
 from tocsin.workflows.plain_json import json_size
+from tocsin.workflows.rules import chapter_rules, rules_of_activity
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
     Failed,
@@ -224,7 +224,7 @@ class ActivityRunner(Runner):
         executor_loop: asyncio.AbstractEventLoop,
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
-        chapter_rules.set(attempt.claimed.task["activity"].get("rules", 2))  # earlier releases name none
+        chapter_rules.set(rules_of_activity(attempt.claimed.task["activity"]))
         try:
             task = await self._with_codec(each, attempt.claimed.task["activity"], self.values.open)
         except CodecError as error:

@@ -31,7 +31,7 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
         return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
     defaults: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
     options = ActivityOptions.model_validate(data["options"]) if "options" in data else defaults
-    activity = {name: data[name] for name in _CALL if name in data} | {"rules": parent.rules}
+    activity = {name: data[name] for name in _CALL if name in data} | {"rules": parent.rules.number}
     # The ID of a started workflow is the name of the run's job.
     activity |= {"workflowId": parent.workflow_id} if {"/", "@"} & {*parent.workflow_id} else {}
     activity |= {"context": parent.context} if parent.context else {}

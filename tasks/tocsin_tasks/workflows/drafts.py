@@ -47,7 +47,7 @@ class Draft:
     def parts(self, workflow: Execution) -> list[WorkflowTask]:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
         events = _with_late_signals(self.events, self.unread)
-        takes_messages = bool(workflow.handlers.signals or workflow.handlers.updates)
+        takes_messages = bool(workflow.mailbox.signals or workflow.mailbox.updates)
         bounds = self._bounds(events, may_be_undone=workflow.is_over and takes_messages)
         runs = self._runs_by_part(bounds, workflow.is_over) if len(bounds) > 2 else [self.child_runs]
         continued = any(event.kind is Kind.CONTINUED for event in events)

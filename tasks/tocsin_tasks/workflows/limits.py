@@ -20,8 +20,9 @@ from tocsin.model.workflow_limits import has_attempts, has_timeout
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows.execution import PYTHON, Execution
-from tocsin.workflows.history import RULES, Event, Kind, deadline_in
+from tocsin.workflows.history import Event, Kind, deadline_in
 from tocsin.workflows.identity import hash_of
+from tocsin.workflows.rules import CURRENT_RULES
 from tocsin_tasks.execution.outcome import read_policy
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
@@ -118,7 +119,7 @@ def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
             "chapter": first.get("chapter", 1) + 1,
             "after": max(first.get("after", 0), *(event.seq for event in history)),
             "origin": hash_of(first.get("origin", str(claimed.lease.key)), first.get("chapter", 1)),
-            "rules": RULES,
+            "rules": CURRENT_RULES.number,
             "python": PYTHON,
         },
     )

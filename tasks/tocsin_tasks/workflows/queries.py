@@ -37,7 +37,7 @@ async def _reply(reader: Reader, workflow: Execution, query: dict[str, Any]) -> 
     except BlockedError:
         return {"error": f"the query {query['name']} did not return"}
     except Exception as error:
-        if query["name"] in workflow.handlers.queries:
+        if query["name"] in workflow.mailbox.queries:
             logger.exception("query_failed query=%s run_id=%s", query["name"], workflow.run_id)
         return {"error": describe(error)}
 

@@ -145,7 +145,7 @@ class WorkflowRunner(Runner):
     def _store_in_cache(self, key: RunKey, workflow: Execution) -> None:
         """Cache the workflow for its next workflow task, unless it has ended."""
         if workflow.ended:
-            if not workflow.all_handlers_finished:
+            if not workflow.mailbox.all_handlers_finished:
                 logger.warning(
                     "handlers_interrupted run_id=%s: the workflow ended while a signal or an update was handled; "
                     "await workflow.until(workflow.all_handlers_finished)",

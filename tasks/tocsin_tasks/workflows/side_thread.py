@@ -66,7 +66,9 @@ class BlockedError(RuntimeError):
 class WatchedWork(Protocol):
     """Work of a call, as the thread that interrupts it sees it."""
 
-    survived_interruptions: int  # that the work has handled, so that the call need not fail
+    @property
+    def survived_interruptions(self) -> int:
+        """Number of interruptions that the work has handled, so that the call need not fail."""
 
     @property
     def progress(self) -> int:

@@ -35,7 +35,7 @@ from tests.platform.workflows.generated_types import TYPES, Colour, Size
 from tocsin import activity, workflow
 from tocsin.workflows import data
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.history import chapter_rules
+from tocsin.workflows.rules import Rules, chapter_rules
 from tocsin.workflows.testing import run
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def read(annotation: Any, form: Any) -> Any:
 
 @contextmanager
 def rules(number: int) -> Iterator[None]:
-    token = chapter_rules.set(number)
+    token = chapter_rules.set(Rules(number))
     try:
         yield
     finally:

@@ -200,7 +200,7 @@ runs = Table(
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
     Column("is_notification", Boolean),  # a node has started this run of a channel for a notice; NULL: no
-    Column("wait_state", JSON),  # of a workflow after its last task; see `Receiver.wait_state`
+    Column("wait_state", JSON),  # of a workflow after its last task; see `Execution.wait_state`
     # Scheduled time that the task gets from the repeated run or its workflow. The run does not count for that time.
     Column("kept_time", Instant),
     Column("release", Text),  # whose workers get this workflow or activity; NULL: any worker of its pool

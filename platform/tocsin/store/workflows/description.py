@@ -62,7 +62,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
-    """Workflow. `wait_state` is that of `Receiver.wait_state`; empty if it is unknown or outdated."""
+    """Workflow. `wait_state` is that of `Execution.wait_state`; empty if it is unknown or outdated."""
 
     workflow_id: str
     call: dict[str, Any]  # name, args, kwargs and context of its last chapter

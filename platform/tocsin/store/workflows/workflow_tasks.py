@@ -73,7 +73,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
     dropped: tuple[int, ...] = ()  # activities and children of a failed attempt
     error: str | None = None  # error of a workflow that will be retried
     cancelled_rows: int = 0  # estimate of the runs that are cancelled with it, also those of children
-    wait_state: str | None = None  # JSON of `Receiver.wait_state`; None leaves the stored one
+    wait_state: str | None = None  # JSON of `Execution.wait_state`; None leaves the stored one
 
     @property
     def end(self) -> Event | None:

@@ -1,0 +1,59 @@
+"""Behaviour of the engine that has changed between releases, and that a replay must reproduce.
+
+The first event of a chapter has the number of the rules by which it was written, and a replay follows those.
+A change that workflow code can observe needs a new rule with a new number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextvars import ContextVar
+from functools import cache
+from typing import Any
+
+
+class Rules:
+    """Rules of one number. The comments describe the behaviour without a rule."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        since_2, since_3, since_4 = number >= 2, number >= 3, number >= 4
+
+        self.compares_values = since_2  # a replay compares only kind, number and name of a decision
+        self.records_defaults = since_2  # a replay computes the defaults of arguments again
+        self.closes_generators = since_2  # an async generator that is left early cannot await its cleanup
+        self.counts_events_by_chapter = since_2  # `workflow.info().events` counts all chapters
+        self.keeps_decimal_context = since_2  # `decimal` has Python's default settings
+        self.delivers_on_definition = since_2  # waiting signals are delivered at the next pause of the code
+        self.lets_updates_wait = since_2  # an update that arrives before its function is refused
+        self.validates_once = since_2  # a replay calls the validator again, and its changes remain
+        self.validates_with_update_types = since_2  # a validator gets the types of its own annotations
+        self.fails_async_validation = since_2  # an async validator accepts every update
+
+        self.checks_round_trip = since_3  # values are plain JSON, and may arrive changed
+        self.limits_value_size = since_3
+        self.resolves_each_annotation = since_3  # one unresolved annotation disables all others
+        self.refuses_replaced_definitions = since_3  # a later function with the same name is executed
+        self.refuses_async_validators = since_3  # their definition raises no error
+        self.refuses_update_as_signal = since_3  # a signal with the name of an update waits
+        self.keeps_message_order = since_3  # waiting signals are delivered by name, and updates after them
+        self.awaits_own_update_function = since_3  # a waiting update is refused when any other is defined
+
+        self.holds_messages_in_cleanup = since_4  # a chapter receives messages after `continue_as_new`
+        self.accepts_narrowed_values = since_4  # a value that its validator narrows to a subclass is refused
+
+
+_numbered = cache(Rules)
+CURRENT_RULES = _numbered(4)
+# The rules of the chapter whose code is running; the current rules outside of workflows.
+chapter_rules: ContextVar[Rules] = ContextVar("tocsin_rules", default=CURRENT_RULES)
+
+
+def rules_of_chapter(first_event: Mapping[str, Any]) -> Rules:
+    """Return the rules in the data of a chapter's first event. Rules 1 have stored no number."""
+    return _numbered(first_event.get("rules", 1))
+
+
+def rules_of_activity(request: Mapping[str, Any]) -> Rules:
+    """Return the rules of the chapter that has requested an activity's run. Rules 1 and 2 have stored no number."""
+    return _numbered(request.get("rules", 2))
