@@ -14,8 +14,8 @@ from tests.support.paths import ROOT
 from tocsin import __version__
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-# tzdata is read as files. kombu imports packaging without declaring it.
-NOT_IMPORTED = {"tzdata", "packaging"}
+# tzdata is read as files. kombu imports packaging, and httpcore sniffio, without declaring it.
+NOT_IMPORTED = {"tzdata", "packaging", "sniffio"}
 
 
 def test_every_dependency_is_imported() -> None:

@@ -124,7 +124,13 @@ class Client:
                     response = substitute.current.respond(method, path, body)
                 else:
                     response = self._pool().request(
-                        method, path, body, query, all_headers, timeout, waits=waits > 0
+                        method,
+                        path,
+                        json=body,
+                        params=query,
+                        headers=all_headers,
+                        timeout=timeout,
+                        waits=waits > 0,
                     )
                 if self._answered:
                     self._answered(response.headers)

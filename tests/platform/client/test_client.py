@@ -27,7 +27,7 @@ from tocsin_cli import main
 def client(api: Api) -> Client:
     client = Client("http://testserver")
     client.close()
-    client._last_pool.http = api.http
+    client._last_pool.http, client._last_pool._idle = api.http, [api.http]
     return client
 
 

@@ -1,10 +1,11 @@
-"""The client's own HTTP connections, with and without asyncio, against a server that sends prepared bytes."""
+"""The client's HTTP connections, with and without asyncio, against a server that sends prepared bytes."""
 
 from __future__ import annotations
 
 import asyncio
 import gzip
 import inspect
+import os
 import re
 import socket
 import ssl
@@ -108,35 +109,6 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Send]]:
     loop.close()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("method", "path", "body", "params"),
-    [
-        ("GET", "/jobs/name:a%2Fb", None, {"label": ["a=ü b", "c=&"], "paused": True}),
-        ("POST", "/jobs?dryRun=true", {"name": "ü\u2028"}, None),
-        ("POST", "/secrets/rotate", None, None),
-        ("DELETE", "/jobs/a?force=true", None, {"runs": "cancel"}),
-        ("GET", "/runs/ü b/../c", None, None),
-    ],
-)
-def test_requests_equal_those_of_httpx(
-    server: Server,
-    connect: Any,
-    monkeypatch: pytest.MonkeyPatch,
-    method: str,
-    path: str,
-    body: Any,
-    params: Any,
-) -> None:
-    send = connect(f"{server.url}/gateway", team="shop")
-    send(method, path, body, params=params, headers={"idempotency-key": "k", "Accept": "*/*"})
-    monkeypatch.setattr(connections, "_METHODS", ())
-    send(method, path, body, params=params, headers={"idempotency-key": "k", "Accept": "*/*"})
-    own, reference = (data.split(b"\r\n") for data in server.requests)
-    assert (own[0], own[-1]) == (reference[0], reference[-1])
-    assert sorted(map(bytes.lower, own)) == sorted(map(bytes.lower, reference))
-
-
 @pytest.mark.parametrize(
     "data",
     [
@@ -202,7 +174,7 @@ def test_concurrent_callers_share_a_limited_number_of_connections(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("head", [b"", b"Set-Cookie: node=2\r\n"], ids=["direct", "through httpx"])
+@pytest.mark.parametrize("head", [b"", b"Set-Cookie: node=2\r\n"], ids=["plain", "cookie"])
 def test_waiting_calls_do_not_block_the_others(server: Server, connect: Any, head: bytes) -> None:
     server.responses.append(response(head=head))
     send, waits = connect(server.url, timeout=PATIENCE), [9] * (connections.MAX_CONNECTIONS + 1) + [0]
@@ -235,12 +207,12 @@ def test_errors_of_timeouts_have_a_text(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("user", ["", "ann:pw@"], ids=["direct", "through httpx"])
+@pytest.mark.parametrize("user", ["", "ann:pw@"], ids=["token", "password"])
 def test_forked_child_leaves_the_connection_to_its_parent(server: Server, user: str) -> None:
     program = """if True:
-        import os, sys, httpx
+        import os, sys
         from tocsin.client import Client, connections
-        connections.MAX_IDLE_SECONDS, connections._LIMITS = 3600, httpx.Limits(keepalive_expiry=3600)
+        connections.MAX_IDLE_SECONDS = 3600
         with Client(sys.argv[1]) as client:
             client.request("GET", "/jobs")
             if os.fork():
@@ -281,6 +253,16 @@ def test_redirects_cookies_and_passwords_are_handled(server: Server, connect: An
     connect(server.url.replace("//", "//ann:pw@"))("GET", "/jobs")
     assert b"Cookie: node=2" in server.requests[1]
     assert b"Authorization: Basic YW5uOnB3" in server.requests[2]
+
+
+def test_cookie_reaches_the_requests_of_all_connections(server: Server, connect: Any) -> None:
+    server.responses.append(response(head=b"Set-Cookie: node=2\r\n"))
+    send = connect(server.url)
+    send("GET", "/jobs")
+    server.before_response = threading.Barrier(3, timeout=PATIENCE).wait
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda _: send("GET", "/jobs"), range(3)))
+    assert [b"Cookie: node=2" in request for request in server.requests] == [False, True, True, True]
 
 
 def test_a_line_break_cannot_add_a_header(server: Server, connect: Any) -> None:
@@ -344,3 +326,6 @@ def test_certificates_are_verified(
     send = connect(by_name)
     assert send("GET", "/jobs").status == send("GET", "/jobs").status == 200
     assert len(server.sockets) == 1
+    server.before_response = lambda: os.write(server.sockets[-1].fileno(), b"not a TLS record")
+    with pytest.raises(UnreachableError, match="SSL"):
+        send("GET", "/jobs")

@@ -16,7 +16,7 @@ def client(api: Api) -> Client:
     api.job("nightly", schedule="0 2 * * *")
     client = Client("http://testserver", patience=0)
     client.close()
-    client._last_pool.http = api.http
+    client._last_pool.http, client._last_pool._idle = api.http, [api.http]
     return client
 
 
