@@ -17,7 +17,7 @@ from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, counted, finding
 from tocsin.errors import TocsinError
 from tocsin.store.schema import days
-from tocsin.store.shards.connections import connect_direct
+from tocsin.store.shards.connections import PooledError, connect_direct
 from tocsin_cli.partition_owners import State, partition_owners
 from tocsin_cli.views.tables import spans
 from tocsin_tasks.celery_tasks.runner import app_of
@@ -125,12 +125,13 @@ def provider(cluster: Cluster) -> Iterator[Finding]:
 def direct_addresses(cluster: Cluster) -> Iterator[Finding]:
     """Check for a connection with a session, which LISTEN and migrations require; the API needs none."""
     for shard in cluster.databases:
-        with connect_direct(shard) as conn:
-            if conn.pooled:
-                detail = f"shard {shard.name} has only an address behind a connection pooler"
-                if shard.direct_url:
-                    detail = f"TOCSIN_DIRECT_URL of shard {shard.name} leads to a pooler in transaction mode"
-                yield finding("direct_url_missing", detail)
+        try:
+            connect_direct(shard).close()
+        except PooledError:
+            detail = f"shard {shard.name} has only an address behind a connection pooler"
+            if shard.direct_url:
+                detail = f"TOCSIN_DIRECT_URL of shard {shard.name} leads to a pooler in transaction mode"
+            yield finding("direct_url_missing", detail)
 
 
 def own_role(cluster: Cluster) -> Iterator[Finding]:

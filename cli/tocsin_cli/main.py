@@ -136,7 +136,7 @@ def _unavailable_shard(error: Exception) -> int:
 
     if not isinstance(error, ShardUnavailableError):
         return 0
-    from tocsin.store.shards.connections import remedy
+    from tocsin.store.shards.faults import remedy
 
     fix = remedy(str(error.__cause__))
     return _report(Failure(str(error), exit_code=ExitCode.UNREACHABLE, code=error.code, fix=fix))

@@ -14,6 +14,7 @@ from starlette.testclient import TestClient
 
 from tests.support.builder import Bench
 from tests.support.command_line import tocsin
+from tests.support.patience import PATIENCE
 from tests.support.pgbouncer import PgBouncer
 from tests.support.platform import Platform
 from tests.support.postgres import StockPostgres
@@ -25,7 +26,8 @@ from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.moves.move import MoveError, Plan, move, open_direct
 from tocsin.store.schema import migrate
 from tocsin.store.shards import async_connections, engine_for, shard_connection, transactions
-from tocsin.store.shards.connections import connect, session_settings, transaction
+from tocsin.store.shards.connections import PooledError, connect, session_settings, transaction
+from tocsin.store.shards.listener import Listener
 from tocsin.store.triggers import firing
 from tocsin_api.app import create_app
 
@@ -162,16 +164,28 @@ def test_api_s_operations(pooled_url: str) -> None:
 
 
 def test_upgrade_asks_for_the_direct_address(pooled_url: str) -> None:
-    with pytest.raises(migrate.PooledError, match="TOCSIN_DIRECT_URL"):
+    with pytest.raises(PooledError, match="TOCSIN_DIRECT_URL"):
         migrate.upgrade(pooled_url)
 
 
 def test_pooler_in_transaction_mode_is_refused_as_the_direct_address(pooled_url: str) -> None:
-    with pytest.raises(migrate.PooledError, match="transaction mode"):
+    with pytest.raises(PooledError, match="transaction mode"):
         migrate.upgrade(pooled_url, declared_direct=True)
     (shard,) = Settings(database_url=pooled_url, direct_url=pooled_url).shards.shards
     with pytest.raises(MoveError, match="pooler"):
         open_direct(shard)
+
+
+def test_no_listen_is_left_in_a_pooler_that_is_declared_direct(pooled_url: str) -> None:
+    (shard,) = Settings(database_url=pooled_url, direct_url=pooled_url).shards.shards
+
+    async def listen() -> None:
+        async with asyncio.timeout(PATIENCE):
+            await Listener(shard, {"channel": print}).run()
+
+    asyncio.run(listen())
+    with connect(pooled_url) as conn:
+        assert conn.execute("SELECT pg_listening_channels()").fetchall() == []
 
 
 @pytest.fixture

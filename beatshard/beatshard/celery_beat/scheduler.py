@@ -38,7 +38,7 @@ from tocsin.errors import InvalidError, TocsinError
 from tocsin.green_threads import refuse_green_threads
 from tocsin.store.schema import revisions
 from tocsin.store.shards import engine_for, first_shard
-from tocsin.store.shards.connections import remedy
+from tocsin.store.shards.faults import remedy
 
 log = logging.getLogger(__name__)
 RELOAD = 10.0  # seconds between two reads of the app's beat_schedule

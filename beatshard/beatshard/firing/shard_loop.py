@@ -36,6 +36,7 @@ from tocsin.store.attempts import reaping
 from tocsin.store.shards import Shard, connect, partition_locations, snapshots
 from tocsin.store.shards.connections import CUSTOM_PLANS
 from tocsin.store.shards.day_ranges import groups
+from tocsin.store.shards.faults import Fault, classify
 from tocsin.store.triggers import broken, firing
 from tocsin.store.triggers.plans import PlanCache
 from tocsin.telemetry.liveness import WatchedThread, note_progress
@@ -54,8 +55,8 @@ _MAX_PAUSE = 5.0  # seconds between two attempts to reach the database
 STUCK = 15.0  # seconds without the end of a round, which normally takes a tenth of a second
 _BROKEN_INTERVAL = 30.0  # seconds between two checks for schedules that cannot be read
 _LOCATION_INTERVAL = 2.0  # seconds between two checks of the shard's partitions, clock and oldest snapshot
-# A read-only server is a standby: it will be promoted, or the address will point to another server.
-_UNREACHABLE = (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction)
+# After these a shard is failing, but not down.
+_REACHED = (None, Fault.NOT_MIGRATED, Fault.FORBIDDEN, Fault.MOVED)
 # Force index look-ups, whatever the planner estimates. A node that hangs inside a transaction holds locks that a
 # takeover waits for, so the server closes its connection after these timeouts.
 _SESSION = {
@@ -190,7 +191,7 @@ class ShardLoop:
     def _note_failure(self, error: Exception) -> None:
         was_empty = self.is_empty_spare
         self.is_empty_spare = self.shard.is_spare and isinstance(error, psycopg.errors.UndefinedTable)
-        self._down, self.failing = self.is_empty_spare or isinstance(error, _UNREACHABLE), True
+        self._down, self.failing = self.is_empty_spare or classify(error) not in _REACHED, True
         if not self.is_empty_spare:
             log.warning("shard_failed shard=%s error=%s", self.shard.name, error, exc_info=not self._down)
         elif not was_empty:

@@ -19,7 +19,7 @@ from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
 from tocsin.store.schema import days, live_runs, old_rows
 from tocsin.store.shards import Shard, connect
-from tocsin.store.shards.connections import connect_direct
+from tocsin.store.shards.connections import connect_preferring_direct
 
 log = logging.getLogger(__name__)
 MAINTENANCE_INTERVAL = 3600.0  # seconds
@@ -111,7 +111,7 @@ class Retention(PeriodicService):
     def _drop_days(self, shard: Shard) -> None:
         retention = timedelta(days=self._settings.retention_days)
         # Without the pooler if possible, because only a session can detach a day concurrently.
-        with connect_direct(shard, is_long_work=True) as conn:
+        with connect_preferring_direct(shard, is_long_work=True) as conn:
             if dropped := days.drop_before(conn, days.oldest_kept(conn, retention)):
                 log.info("days_maintained made=0 dropped=%d", len(dropped))
             if self._settings.output_days:

@@ -16,7 +16,7 @@ import psycopg
 from beatshard.services.periodic_service import PeriodicService
 from tocsin.clock import monotonic
 from tocsin.store.shards import Shard
-from tocsin.store.shards.connections import connect_direct
+from tocsin.store.shards.connections import DirectConnection, PooledError, connect_direct
 from tocsin.store.shards.listener import RENEW_SECONDS
 from tocsin.store.shards.wakeups import WORKERS_FIRST
 
@@ -41,19 +41,18 @@ class TriggerListener(PeriodicService):
         """Listen until the connection is lost."""
         try:
             with connect_direct(self._shard) as conn:
-                if conn.pooled:
-                    log.warning(
-                        "no_hints shard=%s: a pooler does not forward notifications, so new triggers may wait "
-                        "for the next poll; set TOCSIN_DIRECT_URL",
-                        self._shard.name,
-                    )
-                    self.stop()
-                else:
-                    self._listen(conn)
+                self._listen(conn)
+        except PooledError:
+            log.warning(
+                "no_hints shard=%s: a pooler does not forward notifications, so new triggers may wait "
+                "for the next poll; set TOCSIN_DIRECT_URL",
+                self._shard.name,
+            )
+            self.stop()
         except psycopg.Error as error:
             log.debug("listener_lost error=%s", error)
 
-    def _listen(self, conn: psycopg.Connection[tuple[object, ...]]) -> None:
+    def _listen(self, conn: DirectConnection) -> None:
         woken_at = renewed_at = float("-inf")
         while not self._stopping.is_set():
             self.note_progress()

@@ -65,13 +65,14 @@ def _as_failure(shard: Shard, schema: str) -> Iterator[None]:
     import psycopg
     from sqlalchemy.exc import DBAPIError
 
-    from tocsin.store.schema.migrate import LockedError, NotOwnerError, PooledError
-    from tocsin.store.shards.connections import DIRECT_URL_FIX
+    from tocsin.store.schema.migrate import LockedError, NotOwnerError
+    from tocsin.store.shards.connections import DIRECT_URL_FIX, PooledError
+    from tocsin.store.shards.faults import cause_of
 
     try:
         yield
     except (DBAPIError, psycopg.Error, NotOwnerError) as error:
-        cause = getattr(error, "orig", error)
+        cause = cause_of(error)
         if isinstance(cause, psycopg.OperationalError):
             raise _unreachable(shard, error) from None
         if not isinstance(cause, (psycopg.errors.InsufficientPrivilege, NotOwnerError)):
@@ -124,7 +125,7 @@ def _revision(shard: Shard) -> str | None:
 
 
 def _unreachable(shard: Shard, error: Exception) -> Failure:
-    from tocsin.store.shards.connections import remedy
+    from tocsin.store.shards.faults import remedy
 
     return Failure(
         f"the database of partitions {shard.name} cannot be reached",

@@ -69,7 +69,7 @@ def move_range(
     target = _target(shards, to)
     unreachable = _refresh(shards)
     from tocsin.store.moves.move import Plan
-    from tocsin.store.shards.connections import remedy
+    from tocsin.store.shards.faults import remedy
 
     def plan(source: Shard) -> Plan:
         return Plan(

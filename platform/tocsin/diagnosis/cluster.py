@@ -18,7 +18,8 @@ from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.store.schema import revisions
 from tocsin.store.shards import Shard, connect, first_shard, partition_locations
-from tocsin.store.shards.connections import Connection, remedy
+from tocsin.store.shards.connections import Connection
+from tocsin.store.shards.faults import remedy
 
 _SESSION = {"statement_timeout": "5s", "lock_timeout": "2s", "idle_in_transaction_session_timeout": "60s"}
 _PATIENCE = 5.0  # seconds to wait for a free connection

@@ -10,7 +10,8 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from tocsin.store.shards import first_shard
-from tocsin.store.shards.connections import DIRECT_URL_FIX, DISK_FULL_FIX
+from tocsin.store.shards.connections import DIRECT_URL_FIX
+from tocsin.store.shards.faults import DISK_FULL_FIX
 
 
 class Level(StrEnum):

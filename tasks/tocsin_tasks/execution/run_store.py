@@ -25,6 +25,7 @@ from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.async_connections import Connection
+from tocsin.store.shards.faults import Fault, classify
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows.workflow_tasks import extra_seconds
@@ -91,7 +92,7 @@ class RunStore:
         try:
             return await self._connection.run(statement, extra_seconds)
         except psycopg.Error as error:
-            if partition_locations.is_moved(error):
+            if classify(error) is Fault.MOVED:
                 raise PartitionMovedError(str(error)) from error
             raise
 

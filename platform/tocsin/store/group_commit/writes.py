@@ -24,6 +24,7 @@ from tocsin.store.shards import wakeups
 from tocsin.store.shards.arrays import json_text
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, execute_long, session_settings
 from tocsin.store.shards.day_ranges import Days
+from tocsin.store.shards.faults import NEEDS_NEW_CONNECTION, classify
 from tocsin.store.workflows.starting import direct_queue
 from tocsin.workflows.exact_json import with_text
 
@@ -139,8 +140,8 @@ async def commit(conn: Connection, writes: Sequence[Write], now: datetime) -> li
     except psycopg.Error as error:
         if error.sqlstate is None or conn.closed:
             raise
-        if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
-            await conn.close()  # the next connection may lead to the new primary
+        if classify(error) in NEEDS_NEW_CONNECTION:
+            await conn.close()
         return [None] * len(writes)
     crash_points.point("batch-committed")
     written = {n: prepared[n] for (n,) in await cursor.fetchall()}

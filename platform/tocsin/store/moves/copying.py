@@ -21,6 +21,7 @@ from sqlalchemy import Table
 from tocsin.errors import TocsinError
 from tocsin.store.moves import sql
 from tocsin.store.schema import days
+from tocsin.store.shards.connections import DirectConnection
 from tocsin.store.shards.day_ranges import Days, all_windows
 from tocsin.store.transitions import details
 
@@ -41,8 +42,8 @@ class CopyError(TocsinError):
 class Rows:
     """Partitions to copy, with source and target; `counts` is updated."""
 
-    source: Connection
-    target: Connection
+    source: DirectConnection
+    target: DirectConnection
     first: int
     last: int
     counts: dict[str, int]

@@ -34,7 +34,13 @@ from tocsin.errors import TocsinError
 from tocsin.store.moves import sql
 from tocsin.store.moves.copying import Rows, clean, copy_past, copy_rest, drop_fences, raise_fence
 from tocsin.store.shards import Shard, ShardMap, partition_locations
-from tocsin.store.shards.connections import DIRECT_URL_FIX, Connection, connect, connect_direct
+from tocsin.store.shards.connections import (
+    DIRECT_URL_FIX,
+    DirectConnection,
+    PooledError,
+    connect,
+    connect_direct,
+)
 
 Report = Callable[[str], None]
 GRACE = timedelta(seconds=10)  # time for workers to find their runs in the new shard
@@ -234,7 +240,7 @@ class _Mover:
             self._say("the source could not be reached; it accepts writes again when the lease expires")
 
 
-def finish(shards: ShardMap, plan: Plan, source: Connection, target: Connection) -> int:
+def finish(shards: ShardMap, plan: Plan, source: DirectConnection, target: DirectConnection) -> int:
     """Delete the old rows when no read can need them any more, and the fences that are no longer needed."""
     partition_locations.learn(source, shards, plan.source)
     partition_locations.learn(target, shards, plan.target)
@@ -257,7 +263,7 @@ def finish_again(shards: ShardMap, plan: Plan) -> int:
         target.close()
 
 
-def _mark_moved(shards: ShardMap, plan: Plan, source: Connection) -> None:
+def _mark_moved(shards: ShardMap, plan: Plan, source: DirectConnection) -> None:
     """Make a source that was restored to a moment before the move refuse the range again."""
     partitions = [p for (p,) in source.execute(sql.UNMARKED, plan.range) if shards.shard_of(p) == plan.target]
     if partitions and (target := shards.report_of(plan.target)):
@@ -268,13 +274,12 @@ def _mark_moved(shards: ShardMap, plan: Plan, source: Connection) -> None:
         raise_fence(source, plan.first, plan.last)
 
 
-def open_direct(shard: Shard) -> Connection:
+def open_direct(shard: Shard) -> DirectConnection:
     """Open a connection with a session for a move. Raises MoveError behind a pooler."""
-    conn = connect_direct(shard, session=_SESSION, is_long_work=True)
-    if conn.pooled:
-        conn.close()
-        raise MoveError(f"shard {shard.name} is only reachable through a pooler", DIRECT_URL_FIX)
-    return conn
+    try:
+        return connect_direct(shard, session=_SESSION, is_long_work=True)
+    except PooledError:
+        raise MoveError(f"shard {shard.name} is only reachable through a pooler", DIRECT_URL_FIX) from None
 
 
 class LeaseKeeper:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, date, datetime, timedelta
 from typing import cast
 
@@ -27,6 +27,7 @@ from tocsin.store.schema import last_runs
 from tocsin.store.schema.kept_runs import LATE, KeptRuns
 from tocsin.store.schema.lock_timeouts import lock_timeout
 from tocsin.store.shards.arrays import key_arguments
+from tocsin.store.shards.connections import DirectConnection, is_direct
 
 log = logging.getLogger(__name__)
 # The tables that `tables` partitions by day.
@@ -235,20 +236,16 @@ def _expire(connection: Connection, day: date, tables: Sequence[str], oldest: da
 def _drop_tables(connection: Connection, day: date, tables: Sequence[str]) -> None:
     for table in reversed(tables):
         name = name_of(table, day)
-        if not _is_pooled(connection):
+        if is_direct(connection):
             with lock_timeout(connection, _DETACH_WAIT):
                 _mark_expired(connection, name)
                 connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} CONCURRENTLY")
         _drop(connection, name)
 
 
-def _is_pooled(connection: Connection) -> bool:
-    return getattr(connection, "pooled", False)
-
-
 def _groups(connection: Connection, tables: Sequence[str]) -> list[Sequence[str]]:
     """Return the tables for each `_without_moves`: a transaction must not hold the locks of several."""
-    return [[table] for table in tables] if _is_pooled(connection) else [tables]
+    return [tables] if is_direct(connection) else [[table] for table in tables]
 
 
 def _thin(kept: KeptRuns, tables: Sequence[str]) -> bool:
@@ -263,17 +260,23 @@ def _thin(kept: KeptRuns, tables: Sequence[str]) -> bool:
         return False
 
 
-@contextmanager
-def _without_moves(connection: Connection) -> Iterator[bool]:
+def _without_moves(connection: Connection) -> AbstractContextManager[bool]:
     """Keep shard moves out of this block; yield False if one is in progress.
 
     The target of a move receives the ended activities of a workflow before the workflow that keeps them.
     """
-    if _is_pooled(connection):
-        with connection.transaction():
-            connection.execute("SET LOCAL tocsin.mover = 'on'")
-            yield connection.execute(f"SELECT pg_try_advisory_xact_lock({MOVE_LOCK})").fetchall() == [(True,)]
-        return
+    return _lock_in_session(connection) if is_direct(connection) else _lock_in_transaction(connection)
+
+
+@contextmanager
+def _lock_in_transaction(connection: Connection) -> Iterator[bool]:
+    with connection.transaction():
+        connection.execute("SET LOCAL tocsin.mover = 'on'")
+        yield connection.execute(f"SELECT pg_try_advisory_xact_lock({MOVE_LOCK})").fetchall() == [(True,)]
+
+
+@contextmanager
+def _lock_in_session(connection: DirectConnection) -> Iterator[bool]:
     if connection.execute(f"SELECT pg_try_advisory_lock({MOVE_LOCK})").fetchall() != [(True,)]:
         yield False
         return

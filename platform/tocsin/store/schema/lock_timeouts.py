@@ -8,6 +8,8 @@ from typing import Any
 
 from psycopg import Connection
 
+from tocsin.store.shards.connections import is_direct
+
 _SET = "SELECT set_config('lock_timeout', %s, %s)"
 
 
@@ -17,7 +19,7 @@ def lock_timeout(connection: Connection[Any], limit: str) -> Iterator[None]:
 
     The session's previous limit applies again afterwards. RESET would choose the server's, which is usually none.
     """
-    if getattr(connection, "pooled", False):
+    if not is_direct(connection):
         with connection.transaction():
             connection.execute(_SET, (limit, True))
             yield

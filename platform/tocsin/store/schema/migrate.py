@@ -15,7 +15,6 @@ from threading import Event
 from typing import Any
 
 import psycopg
-import psycopg.errors as pg
 from alembic import command
 from alembic.config import Config
 from alembic.script import ScriptDirectory
@@ -30,6 +29,7 @@ from tocsin.store.schema.revisions import current as current
 from tocsin.store.schema.revisions import head as head
 from tocsin.store.shards import Shard, connections
 from tocsin.store.shards.connections import DIALECT, connect_direct
+from tocsin.store.shards.faults import Fault, classify
 from tocsin.store.shards.transactions import driver
 
 _LOCK = 0x70C51
@@ -60,12 +60,6 @@ def is_newer(revision: str | None) -> bool:
     return revision is not None and revision > head()
 
 
-class PooledError(TocsinError):
-    """Connection through a pooler, which does not support the session lock that migrations need."""
-
-    code = "pooled"
-
-
 class NotOwnerError(TocsinError):
     """Role that may not change the schema."""
 
@@ -86,8 +80,7 @@ def _retry_locked(connection: Connection, work: Callable[[], None]) -> None:
         try:
             return work()
         except (OperationalError, psycopg.OperationalError) as error:
-            cause = getattr(error, "orig", error)
-            if not isinstance(cause, (pg.LockNotAvailable, pg.DeadlockDetected)):
+            if classify(error) not in (Fault.LOCK_TIMEOUT, Fault.DEADLOCK):
                 raise
             connection.rollback()
             Event().wait(_PAUSE)
@@ -111,10 +104,6 @@ def _session(url: str, *, declared_direct: bool) -> Iterator[Connection]:
     shard = Shard(name="", url=url, direct_url=url if declared_direct else "")
     # Managed services set a limit for each role, and building an index takes longer.
     with closing(connect_direct(shard, session={"statement_timeout": "0"}, is_long_work=True)) as conn:
-        if conn.pooled and declared_direct:
-            raise PooledError("TOCSIN_DIRECT_URL leads to a pooler in transaction mode")
-        if conn.pooled:
-            raise PooledError("the database is behind a pooler; set its direct address in TOCSIN_DIRECT_URL")
         conn.autocommit, conn.prepare_threshold = False, None
         with create_engine(DIALECT, creator=lambda: conn, poolclass=NullPool).connect() as connection:
             yield connection

@@ -11,7 +11,7 @@ import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import lru_cache
-from typing import Any, Self
+from typing import Any, NewType, Self
 
 import msgspec
 import psycopg
@@ -19,8 +19,9 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import namedtuple_row, tuple_row
 from psycopg.types.json import set_json_loads
 
+from tocsin.config.shard_map import Shard
 from tocsin.store.shards import capacity
-from tocsin.store.shards.connections import CUSTOM_PLANS, NO_JIT, PREPARE_AFTER
+from tocsin.store.shards.connections import CUSTOM_PLANS, NO_JIT, PREPARE_AFTER, PooledError
 from tocsin.store.shards.session import Session, inspection_sql, needs_transaction, parse_url, settings_sql
 from tocsin.store.shards.watchdog import Watch, WatchedAsyncConnection
 
@@ -65,6 +66,9 @@ class Connection(WatchedAsyncConnection):
         self.prepare_threshold = None if self.pooled else PREPARE_AFTER
 
 
+DirectConnection = NewType("DirectConnection", Connection)  # see `connections.DirectConnection`
+
+
 class _PooledCursor(psycopg.AsyncCursor[Any]):
     """Cursor whose statements have the required settings also if the caller has not opened a transaction."""
 
@@ -100,6 +104,27 @@ async def connect(
         await conn.close()
         raise
     return conn
+
+
+async def connect_direct(shard: Shard, *, role: str) -> DirectConnection:
+    """Open a connection that keeps its session; see `connections.connect_direct`."""
+    conn = await connect(shard.direct, role=role)
+    try:
+        if conn.pooled and not (shard.direct_url and await _keeps_session(conn, shard.direct_url, role)):
+            raise PooledError.of(shard)
+    except BaseException:
+        await conn.close()
+        raise
+    return DirectConnection(conn)
+
+
+async def _keeps_session(conn: Connection, url: str, role: str) -> bool:
+    async def backend_of(client: Connection) -> object:
+        return await (await client.execute("SELECT pg_backend_pid()")).fetchone()
+
+    own_backend = await backend_of(conn)
+    async with await connect(url, role=role) as other, transaction(other):
+        return await backend_of(other) != own_backend and await backend_of(conn) == own_backend
 
 
 async def _open(url: str, conninfo: str, patience: float) -> Connection:

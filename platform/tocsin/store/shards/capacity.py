@@ -7,11 +7,11 @@ that one API, one node and one worker fit into the 20 connections of the smalles
 from __future__ import annotations
 
 import random
-import re
 from collections.abc import Iterator
 from time import monotonic
 
 from tocsin.config.shard_map import libpq_url
+from tocsin.store.shards.faults import Fault, classify
 
 # Sizes of the pools while connections are scarce.
 TRANSACTIONS = 3  # of the API, and of a worker that reads secrets
@@ -27,9 +27,6 @@ OVERFLOW_SECONDS = 2.0
 REFUSAL_SECONDS = 20.0  # time for which a refused connection is tried again
 # Two thresholds, because closing the extra connections frees some.
 _SCARCE, _PLENTY = 20, 40
-_REFUSAL = re.compile(
-    "too many (clients|connections)|connection slots are reserved|no more connections allowed"
-)
 # Shared memory of the server. `backend_type` is hidden for the sessions of other roles.
 FREE = """
 SELECT least(
@@ -65,14 +62,9 @@ def note_free(url: str, count: int) -> None:
         _scarce.discard(libpq_url(url))
 
 
-def is_refusal(message: str) -> bool:
-    """Return whether an error is the refusal of a connection over a limit; libpq reports no code for it."""
-    return bool(_REFUSAL.search(message))
-
-
 def note_refusal(url: str, error: BaseException) -> bool:
     """Note that no connection is free if the error is a refusal, and return whether it is."""
-    if is_refused := is_refusal(str(error)):
+    if is_refused := classify(error) is Fault.REFUSED:
         note_free(url, 0)
     return is_refused
 

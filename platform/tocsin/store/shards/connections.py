@@ -3,7 +3,7 @@
 Behind a pooler, settings are made per transaction (`session`): statements that need their tuning run inside
 `transaction` or `session_settings`, and the connection itself adds the required ones. A pooler is detected by the
 backend's process ID. Proxies that keep sessions look the same, so they count as direct only where the operator names
-them in TOCSIN_DIRECT_URL (`connect_direct`).
+them in TOCSIN_DIRECT_URL (`connect_direct`). Work with the state of a session takes a `DirectConnection`.
 
 A host that no longer responds is detected after 10 s without an acknowledgement of sent data, and one that still
 acknowledges by the `watchdog`.
@@ -11,17 +11,17 @@ acknowledges by the `watchdog`.
 
 from __future__ import annotations
 
-import re
 import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NewType, Self, TypeGuard
 
 import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import namedtuple_row
 
+from tocsin.errors import TocsinError
 from tocsin.store.shards import capacity
 from tocsin.store.shards.session import Session, inspection_sql, needs_transaction, parse_url, settings_sql
 from tocsin.store.shards.watchdog import Watch, WatchedConnection
@@ -37,13 +37,6 @@ DIRECT_URL_FIX = (
 )
 DIALECT = "postgresql+psycopg://"
 _NEW = "tocsin_new"  # key in a pooled connection's info, until its first use
-ABSENT = re.compile(r'database "(.+?)" does not exist')
-DISK_FULL_FIX = "enlarge the disk of the database server, or free space on it; never delete files in pg_wal"
-_RECOVERING = re.compile(
-    r"the database system is (in recovery mode|starting up|not yet accepting connections)"
-)
-_NO_TABLE = re.compile(r'relation ".+" does not exist|is not migrated')
-_WRONG_USER = re.compile(r'authentication failed|role ".+" does not exist|no password supplied')
 
 
 # With a generic plan PostgreSQL 18 skips rows of a partitioned table that another transaction changes concurrently. A
@@ -88,6 +81,28 @@ class Connection(WatchedConnection):
             yield block
 
 
+# For state that outlasts a transaction: advisory locks, settings, temporary tables and LISTEN.
+DirectConnection = NewType("DirectConnection", psycopg.Connection[Any])
+
+
+def is_direct(conn: psycopg.Connection[Any]) -> TypeGuard[DirectConnection]:
+    """Return whether the connection keeps its session. Only `connect` detects a pooler."""
+    return not (isinstance(conn, Connection) and conn.pooled)
+
+
+class PooledError(TocsinError):
+    """Shard that can only be reached through a pooler, although the work needs a session."""
+
+    code = "pooled"
+
+    @classmethod
+    def of(cls, shard: Shard) -> Self:
+        """Return the error for the addresses of a shard."""
+        if shard.direct_url:
+            return cls("TOCSIN_DIRECT_URL leads to a pooler in transaction mode")
+        return cls("the database is behind a pooler; set its direct address in TOCSIN_DIRECT_URL")
+
+
 class _PooledCursor(psycopg.Cursor[Any]):
     """Cursor whose statements have the required settings also if the caller has not opened a transaction."""
 
@@ -111,27 +126,6 @@ class _PooledCursor(psycopg.Cursor[Any]):
         else:
             with conn.transaction() if needs_transaction(query) else nullcontext():
                 yield
-
-
-def remedy(reason: str) -> str:
-    """Return how to fix an unusable database, according to the server's error message."""
-    if absent := ABSENT.search(reason):
-        return (
-            f'create the database on that server: CREATE DATABASE "{absent[1]}"; then run `tocsin db upgrade`'
-        )
-    if capacity.is_refusal(reason):
-        return "end idle sessions or raise the limit of connections; `tocsin help scaling` shows what tocsin needs"
-    if "No space left on device" in reason:
-        return DISK_FULL_FIX
-    if _RECOVERING.search(reason):
-        return "wait for the server's recovery; if that repeats, read its log and check for a full disk"
-    if _WRONG_USER.search(reason):
-        return "correct the user and the password in TOCSIN_DATABASE_URL"
-    if "permission denied for" in reason:
-        return "grant the user of TOCSIN_DATABASE_URL its rights; `tocsin help servers` shows the statements"
-    if _NO_TABLE.search(reason):
-        return "run `tocsin db upgrade`"
-    return "check TOCSIN_DATABASE_URL and that the server runs"
 
 
 def connect(
@@ -174,8 +168,19 @@ def _open(url: str, conninfo: str, patience: float) -> Connection:
 
 def connect_direct(
     shard: Shard, *, session: Mapping[str, str] = DEFAULT_SESSION, is_long_work: bool = False
+) -> DirectConnection:
+    """Open a connection for work that needs a session. Raises PooledError and psycopg.Error."""
+    conn = connect_preferring_direct(shard, session=session, is_long_work=is_long_work)
+    if is_direct(conn):
+        return conn
+    conn.close()
+    raise PooledError.of(shard)
+
+
+def connect_preferring_direct(
+    shard: Shard, *, session: Mapping[str, str] = DEFAULT_SESSION, is_long_work: bool = False
 ) -> Connection:
-    """Open a connection for work that needs a session; `pooled` is set if it has none. Raises psycopg.Error."""
+    """Open a connection that keeps its session if the shard has an address for that. Raises psycopg.Error."""
     conn = connect(shard.direct, session=session, is_long_work=is_long_work)
     try:
         if conn.pooled and shard.direct_url and _keeps_session(conn, shard.direct_url):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 import psycopg
 
 from tocsin.store.shards import Shard, async_connections
+from tocsin.store.shards.connections import PooledError
 
 logger = logging.getLogger(__name__)
 RELISTEN_SECONDS = 2.0
@@ -29,10 +30,10 @@ class Listener:
         shard = self._shard
         while True:
             try:
-                async with await async_connections.connect(shard.direct, role=self._role) as conn:
-                    if conn.pooled and not shard.direct_url:
-                        return
+                async with await async_connections.connect_direct(shard, role=self._role) as conn:
                     await self._listen(conn)
+            except PooledError:
+                return
             except (psycopg.Error, OSError) as error:
                 logger.debug(
                     "notifications_lost shard=%s error=%s formerly=cancel_hints_lost", shard.name, error
@@ -41,7 +42,7 @@ class Listener:
                 self.is_listening = False
             await asyncio.sleep(RELISTEN_SECONDS)
 
-    async def _listen(self, conn: async_connections.Connection) -> None:
+    async def _listen(self, conn: async_connections.DirectConnection) -> None:
         while True:
             await conn.execute(
                 "; ".join(f"LISTEN {channel}" for channel in self._handlers).encode(), prepare=False

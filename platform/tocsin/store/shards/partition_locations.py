@@ -14,8 +14,6 @@ import psycopg
 from tocsin.config.shard_map import Place, Report, Shard, ShardMap
 from tocsin.errors import ShardUnavailableError
 
-MOVED = "TS001"  # SQLSTATE of a write to a partition that is not in this shard
-
 # Reads the whole table, which contains only moved partitions.
 READ = """
 SELECT i.identity, m.partition_id, m.generation, m.moved_to, coalesce(m.lease_until > clock_timestamp(), false),
@@ -82,9 +80,3 @@ async def away_async(conn: psycopg.AsyncConnection[Any], partitions: Iterable[in
     if not requested:
         return set()
     return {p for (p,) in await (await conn.execute(AWAY, (requested,))).fetchall()}
-
-
-def is_moved(error: BaseException) -> bool:
-    """Return whether a write was refused because its partition moves."""
-    cause = getattr(error, "orig", None) or error
-    return isinstance(cause, psycopg.Error) and cause.sqlstate == MOVED

@@ -27,6 +27,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.store.shards.async_connections import Connection, connect, tuning_with
 from tocsin.store.shards.day_ranges import groups
+from tocsin.store.shards.faults import NEEDS_NEW_CONNECTION, Fault, classify
 from tocsin.store.shards.pool import POLL_SECONDS, Pool
 
 logger = logging.getLogger(__name__)
@@ -34,17 +35,6 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 R = TypeVar("R")
 STATEMENT_SECONDS = 10.0
-UNREACHABLE = (
-    psycopg.OperationalError,
-    psycopg.InterfaceError,
-    psycopg.errors.ReadOnlySqlTransaction,
-    psycopg.errors.InsufficientPrivilege,  # until an operator grants it
-    psycopg.errors.UndefinedTable,  # likewise: a schema without the right to use it is invisible
-    OSError,
-    ShardUnavailableError,
-)
-# The connection leads to a former primary, or the isolation level behind a pooler has changed since it was opened.
-_OUTDATED = (psycopg.errors.ReadOnlySqlTransaction, psycopg.errors.SerializationFailure)
 BACKOFF_SECONDS = (0.1, 0.2, 0.5, 1.0, 2.0)
 
 
@@ -58,7 +48,7 @@ class _SharedPool(Pool[Connection]):
     def release_after(self, conn: Connection, work: asyncio.Future[T]) -> None:
         """Take back the connection of a statement that has ended, or was abandoned."""
         error = None if work.cancelled() else work.exception()
-        has_failed = conn.closed or isinstance(error, _OUTDATED)
+        has_failed = conn.closed or (error is not None and classify(error) in NEEDS_NEW_CONNECTION)
         if has_failed or work.cancelled():
             conn.pgconn.finish()
         self.release(conn)
@@ -87,7 +77,9 @@ class ShardConnection:
         async with self._lock:
             try:
                 result = await self._run(statement, STATEMENT_SECONDS + extra_seconds)
-            except UNREACHABLE as error:
+            except (psycopg.Error, OSError, ShardUnavailableError) as error:
+                if isinstance(error, psycopg.Error) and classify(error) in (None, Fault.MOVED):
+                    raise
                 self._failed(error)
                 raise ShardUnavailableError(str(error)) from error
             self._failures = 0

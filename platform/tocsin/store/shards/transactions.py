@@ -21,14 +21,13 @@ from functools import cache
 from typing import Any, TypeVar, cast
 
 import psycopg
-import psycopg.errors as pg
 from sqlalchemy import Connection, text
 from sqlalchemy.exc import DBAPIError, TimeoutError
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import Shard, ShardMap, capacity, engine_for, partition_locations
 from tocsin.store.shards.breaker import UnreachableError, breaker_of
-from tocsin.store.shards.connections import ABSENT
+from tocsin.store.shards.faults import ABSENT, Fault, cause_of, classify
 from tocsin.store.shards.partition_locations import PartitionMovedError
 
 T = TypeVar("T")
@@ -189,7 +188,9 @@ def _once(shard: Shard, work: Callable[[Connection], T], partition: int | None) 
             with engine_for(shard.url).begin() as conn:
                 _begin(conn, shard, partition)
                 return work(conn)
-        except (DBAPIError, TimeoutError, psycopg.Error) as cause:
+        except TimeoutError as cause:
+            raise ShardUnavailableError(f"shard {shard.name}: no free connection") from cause
+        except (DBAPIError, psycopg.Error) as cause:
             raise _translated(shard, cause) from cause
 
 
@@ -203,46 +204,38 @@ def _begin(conn: Connection, shard: Shard, partition: int | None) -> None:
 
 def _translated(shard: Shard, error: Exception) -> Exception:
     """Return the error for the caller; database errors unrelated to the shard's state are returned unchanged."""
-    cause = error.orig if isinstance(error, DBAPIError) else error
-    if partition_locations.is_moved(error):
-        return PartitionMovedError(str(cause))
-    if isinstance(cause, pg.SerializationFailure):
-        engine_for(
-            shard.url
-        ).dispose()  # behind a pooler, only a new connection notices another isolation level
-    match cause:
-        case pg.DeadlockDetected() | pg.SerializationFailure():
-            return _RetryableError(
-                ShardUnavailableError(
-                    f"shard {shard.name}: the rows were locked by other transactions for too long"
-                )
-            )
-        case pg.LockNotAvailable():
-            return ShardUnavailableError(
+    cause, fault = cast(psycopg.Error, cause_of(error)), classify(error)
+    if fault is Fault.ISOLATION:
+        engine_for(shard.url).dispose()
+    match fault:
+        case Fault.MOVED:
+            return PartitionMovedError(str(cause))
+        case Fault.DEADLOCK | Fault.ISOLATION | Fault.LOCK_TIMEOUT:
+            locked = ShardUnavailableError(
                 f"shard {shard.name}: the rows were locked by other transactions for too long"
             )
-        case pg.QueryCanceled():
+            return locked if fault is Fault.LOCK_TIMEOUT else _RetryableError(locked)
+        case Fault.STATEMENT_TIMEOUT:
             return ShardUnavailableError(
                 f"shard {shard.name}: the statement took longer than {STATEMENT_TIMEOUT_MS} ms"
             )
-        case TimeoutError():
-            return ShardUnavailableError(f"shard {shard.name}: no free connection")
-        case pg.UndefinedTable() | pg.UndefinedColumn() | pg.InvalidSchemaName():
+        case Fault.NOT_MIGRATED:
             return ShardUnavailableError(f"shard {shard.name} is not migrated; run tocsin db upgrade")
-        case pg.InsufficientPrivilege():
+        case Fault.FORBIDDEN:
             return ShardUnavailableError(
                 f"shard {shard.name}: {cause.diag.message_primary}; run tocsin doctor"
             )
-        case pg.DiskFull() | pg.OutOfMemory() | pg.ReadOnlySqlTransaction():
+        case Fault.EXHAUSTED | Fault.READ_ONLY:
             return ShardUnavailableError(f"shard {shard.name} cannot write: {cause.diag.message_primary}")
-        case psycopg.OperationalError() if capacity.note_refusal(shard.url, cause):
+        case Fault.REFUSED:
+            capacity.note_refusal(shard.url, cause)
             return _RefusedError(f"shard {shard.name} has no free connection; run tocsin doctor")
-        case psycopg.OperationalError() | psycopg.InterfaceError():
+        case Fault.UNREACHABLE:
             absent = ABSENT.search(str(cause))
             return UnreachableError(
                 f"shard {shard.name} cannot be reached" + (f": {absent[0]}" if absent else "")
             )
-        case _:
+        case None:
             return error
 
 

@@ -31,7 +31,7 @@ from tocsin.ids import partition_of, partition_of_name
 from tocsin.store.moves.move import MoveError, Plan, finish_again, renew
 from tocsin.store.shards import partition_locations, transactions
 from tocsin.store.shards.connections import connect
-from tocsin.store.shards.partition_locations import MOVED
+from tocsin.store.shards.faults import MOVED_SQLSTATE
 from tocsin.store.triggers import firing, partitions
 from tocsin_api.app import create_app
 
@@ -288,7 +288,7 @@ def test_no_table_of_the_range_can_be_written_in_the_old_shard(
             for statement in writes(dbs[0], table):
                 with pytest.raises(psycopg.Error) as caught:
                     dbs[0].execute(statement)  # type: ignore[arg-type]
-                assert caught.value.sqlstate == MOVED, statement
+                assert caught.value.sqlstate == MOVED_SQLSTATE, statement
                 refused[point] = refused.get(point, 0) + 1
 
     moved(sharded, reached=write)
