@@ -156,14 +156,14 @@ def keep(new: Results, docs: Path) -> None:
 
 
 def write(docs: Path = DOCS) -> None:
-    """Write the pages from the stored results, and the row on speed in the README beside `docs`."""
+    """Write the pages from the stored results, and the table on speed in the README beside `docs`."""
     results: Results = json.loads((docs / _RESULTS).read_text())
     (docs / "operation/performance.md").write_text(text(results))
     (docs / "internals/benchmarks.md").write_text(tables(results))
     (docs / "operation/capacity.md").write_text(capacity.text(results))
     readme = (DOCS.parent / "README.md").read_text()
     (docs.parent / "README.md").write_text(
-        re.sub(r"(?m)^\| Speed \|.*", f"| Speed | {_headline(results)} |", readme)
+        re.sub(r"(?m)^\| \[Speed\].*(\n\|.*)*", _headline(results), readme)
     )
 
 
@@ -195,12 +195,27 @@ def _bound(seconds: float) -> str:
 
 def _headline(results: Results) -> str:
     values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
-    plain, usual = (number(values[f"{shape}, large burst, runs started"]) for shape in _SHAPES)
-    return (
-        f"on {cores}, database and broker included: {plain} plain HTTP runs a second, or {usual} with HTTPS, a secret, a schedule"
-        f" of their own and a service level; {number(values['tocsin, 1-step, rate'])} one-step workflows a second through the client"
-        " ([measurements](docs/operation/performance.md))"
-    )
+    plain, usual = (number(values[f"{shape}, burst, runs started"]) for shape in _SHAPES)
+    beat, redbeat = (number(values[f"{peer}, entries sent"]) for peer in ("beat", "redbeat"))
+    rows = [
+        f"| [Speed](docs/operation/performance.md) on {cores}, with database and broker | tocsin | Others |",
+        "|---|---|---|",
+        f"| {number(values['plain, burst, jobs'])} schedules due together | executes {plain} HTTP calls a second, {usual} signed HTTPS calls"
+        f" | celery beat sends {beat} tasks a second, RedBeat {redbeat} |",
+    ]
+    for steps in (1, 10):
+        own, peer = (
+            f"{number(max(_modes(values, system, f'{steps}-step, rate')))} a second,"
+            f" {number(min(_modes(values, system, f'{steps}-step, alone')))} ms for one alone"
+            for system in ("tocsin", "DBOS")
+        )
+        rows.append(f"| {steps}-step workflows | {own} | DBOS: {peer} |")
+    return "\n".join(rows)
+
+
+def _modes(values: dict[str, float], system: str, figure: str) -> list[float]:
+    """Return a figure of a system with asyncio and with threads."""
+    return [values[f"{system}{mode}, {figure}"] for mode in ("", " with threads")]
 
 
 def _source(result: dict[str, Any]) -> str:
@@ -232,10 +247,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
     hours = [
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
     ]
-    own, peer = (
-        max(values[f"{system}{mode}, 1-step, rate"] for mode in ("", " with threads"))
-        for system in ("tocsin", "DBOS")
-    )
+    own, peer = (max(_modes(values, system, "1-step, rate")) for system in ("tocsin", "DBOS"))
     ratio = own / peer
     compared = (
         f"{ratio:.1f} times as many a second as"

@@ -25,6 +25,7 @@ from tocsin.config.settings import unknown
 from tocsin.model.job import JobDocument, RetryPolicy
 from tocsin.model.policy import backoff, decide_catch_up
 from tocsin.security.operator_policy import OperatorPolicy
+from tocsin.workflows import testing
 from tocsin_cli.main import app
 
 DOCS = ROOT / "docs"
@@ -203,3 +204,18 @@ def test_tutorial_of_workflows_passes_its_own_test(tmp_path: Path, monkeypatch: 
         exec(test, dict(vars(approvals)))
     finally:
         del sys.modules["approvals"]
+
+
+@pytest.mark.parametrize(
+    ("page", "name", "arguments", "result"),
+    [
+        ("activities", "checkout", ("7", 250), "paid 7"),
+        ("activities", "checkout", ("7", 250_000), "released 7"),
+        ("workflow-rules", "trial", (), "ended after 14 days"),
+        ("child-workflows", "fulfil", (["a", "b"],), ["label of a", "label of b"]),
+    ],
+)
+def test_first_example_of_a_workflow_guide_runs(page: str, name: str, arguments: Any, result: Any) -> None:
+    scope: dict[str, Any] = {"__name__": "guide"}
+    exec(blocks(DOCS / f"guides/{page}.md", "python")[0], scope)
+    assert testing.run(scope[name], *arguments).result == result

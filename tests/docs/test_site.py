@@ -30,7 +30,7 @@ QUESTIONS = {
     "job did not run": "operation/troubleshooting",
     "slack notification": "guides/notifications",
     "run after another job": "guides/dependencies",
-    "workflow versioning": "guides/workflows",
+    "workflow versioning": "guides/versioning",
     "pgbouncer": "operation/scaling",
 }
 

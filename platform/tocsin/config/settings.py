@@ -67,7 +67,7 @@ class WorkflowSettings(BaseSettings):
     )
     workflow_codec: str = Field(
         "",
-        description="`module:object` that encrypts arguments and results of workflows: docs/guides/workflows.md.",
+        description="`module:object` that encrypts arguments and results: docs/guides/workflow-rules.md.",
     )
     outbox_url: str = Field(
         "",

@@ -1,9 +1,7 @@
-"""The schema and the hot statements meet Citus's rules, so that partition_id can be the distribution column.
+"""Keys and hot statements stay within their partitions, so that partitions can be distributed among shards.
 
 Read from a real database: every unique key of a distributed table leads with partition_id; in the plan of every
 hot statement each scan of a distributed table is bound by its partition_id, to values or to another table's.
-
-Limitation: Citus itself is not installed here and is not tested.
 """
 
 from __future__ import annotations
