@@ -1,15 +1,20 @@
-"""The source uses no private name of a dependency but these, and each of them still exists."""
+"""The source uses no private name of a dependency but these, and overrides or replaces no other method."""
 
 from __future__ import annotations
 
 import ast
 import re
+import subprocess
 import sys
+import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.guards.sources import all_modules, shown
+from tests.support.paths import ROOT
 
 # By the module that defines them. The place of use says why no public interface serves.
 PRIVATE = {
@@ -34,7 +39,54 @@ PRIVATE = {
     "amqp.transport": ("_read_buffer", "_write"),
     "kazoo.client": ("_connection",),
     "kazoo.protocol.connection": ("_invoke",),
-    "holidays.holiday_base": ("_deprecated_subdivisions",),
+}
+# Methods that the source replaces in a class or an object, by the module that defines them.
+REPLACED = {
+    "anyio._backends._asyncio": ("_deliver_cancellation",),
+    "celery.app.amqp": ("send_task_message",),
+    "celery.app.base": ("send_task",),
+    "celery.app.control": ("broadcast",),
+    "celery.backends.base": ("on_task_call",),
+    "celery.beat": ("apply_async", "sync"),
+    "django_celery_beat.models": ("save",),
+    "kazoo.protocol.connection": ("_invoke",),
+    "kombu.transport.pyamqp": ("qos_semantics_matches_spec",),
+    "kombu.transport.redis": ("_put",),
+}
+CALLBACKS = {"on_blocked", "on_unblocked", "nowfun"}  # attributes that are meant to hold a function
+# Overridden methods that are internal to their packages.
+OVERRIDDEN = {
+    "celery.Celery": "_connection",
+    "celery.Consumer": "connect on_connection_error_after_connected on_connection_error_before_connected"
+    " on_decode_error on_unknown_message on_unknown_task register_with_event_loop",
+    "celery.WorkController": "_send_worker_shutdown",
+    "django_celery_beat.ModelEntry": "_default_now",
+    "kazoo.SequentialThreadingHandler": "create_connection",
+    "kombu.Mailbox": "get_queue",
+    "kombu.Node": "handle",
+    "psycopg.AsyncConnection": "wait",
+    "psycopg.Connection": "wait",
+}
+# Overridden public methods of classes that applications commonly extend. They need no upper bound.
+EXTENDED = {
+    "celery.ScheduleEntry": "update",
+    "celery.Scheduler": "apply_async close info schedule setup_schedule tick",
+    "celery.StartStopStep": "start stop terminate",
+    "httpx.AsyncBaseTransport": "aclose handle_async_request",
+    "opentelemetry.IdGenerator": "generate_span_id generate_trace_id",
+    "opentelemetry.OTLPSpanExporter": "export",
+    "prometheus_client.Collector": "collect",
+    "psycopg.AsyncCursor": "execute",
+    "psycopg.Connection": "transaction",
+    "psycopg.Cursor": "execute executemany",
+    "pydantic.BaseModel": "model_post_init",
+    "pydantic_settings.BaseSettings": "settings_customise_sources",
+    "typer.Command": "collect_usage_pieces format_epilog",
+    "typer.Typer": "command",
+    "typer.TyperCommand": "format_options",
+    "typer.TyperGroup": "format_options get_command list_commands resolve_command",
+    "uvicorn.Server": "handle_exit on_tick shutdown startup",
+    "yaml.BaseResolver": "resolve",
 }
 # Documented despite the underscore: named tuples, `os`, `sys`, SQLAlchemy's rows, Django's models.
 PUBLIC = {
@@ -67,11 +119,61 @@ def test_no_other_private_name_is_used() -> None:
     ] == []
 
 
-@pytest.mark.parametrize("module", PRIVATE)
+@pytest.mark.parametrize("module", PRIVATE | REPLACED)
 def test_dependency_has_its_private_names(module: str) -> None:
     # Read as text, since importing Django's models needs settings.
     (path,) = {
         path for folder in sys.path if (path := Path(folder, f"{module.replace('.', '/')}.py")).exists()
     }
     words = set(re.findall(r"\w+", path.read_text()))
-    assert set(PRIVATE[module]) - words == set()
+    assert {*PRIVATE.get(module, ()), *REPLACED.get(module, ())} - words == set()
+
+
+def replaced_names(source: str) -> Iterator[str]:
+    """Yield the attributes of other objects that get a function, by an assignment or a call like `setattr`."""
+    nodes = list(ast.walk(ast.parse(source)))
+    functions = {
+        node.name
+        for node in nodes
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        and not any("property" in ast.unparse(decorator) for decorator in node.decorator_list)
+    }
+
+    def is_function(value: ast.expr) -> bool:
+        text = ast.unparse(value)
+        return text.startswith(("lambda", "partial(")) or text.removeprefix("self.") in functions
+
+    for node in nodes:
+        match node:
+            case ast.Assign([ast.Attribute(owner, name) as target], value) if ast.unparse(owner) != "self":
+                is_wrapped = isinstance(value, ast.Call) and [*map(ast.unparse, value.args)] == [
+                    ast.unparse(target)
+                ]
+                if is_wrapped or is_function(value):
+                    yield name
+            case ast.Call(ast.Name(), [_, ast.Constant(str(name)), value]) if (
+                name.isidentifier() and is_function(value)
+            ):
+                yield name
+
+
+def test_no_other_method_is_replaced() -> None:
+    names = {name for _, source in all_modules() for name in replaced_names(source)}
+    assert names - CALLBACKS == set().union(*REPLACED.values())
+
+
+@pytest.mark.slow
+def test_exactly_the_listed_methods_are_overridden() -> None:
+    """A method that a dependency has renamed is missing here, although its override raises no error."""
+    output = subprocess.check_output([sys.executable, "-m", "tests.guards.overrides"], cwd=ROOT, text=True)
+    classes = [*OVERRIDDEN.items(), *EXTENDED.items()]
+    assert set(output.split()) == {f"{cls}.{name}" for cls, names in classes for name in names.split()}
+
+
+def test_packages_with_used_internals_have_an_upper_bound() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    requirements = map(Requirement, project["dependencies"])
+    bounded = {item.name for item in requirements if any(part.operator == "<" for part in item.specifier)}
+    packages = {name.partition(".")[0] for name in (*PRIVATE, *REPLACED, *OVERRIDDEN)}
+    # django-celery-beat is a dependency of the team's project, not of tocsin.
+    assert packages - sys.stdlib_module_names - {"django_celery_beat"} == bounded

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import date
 from functools import cache, lru_cache
 from types import ModuleType
@@ -55,9 +56,13 @@ def calendar_code(text: str) -> str:
         if not separator:
             return country
         calendar = _calendar(country)
-        names = (*calendar.subdivisions, *calendar.subdivisions_aliases, *calendar._deprecated_subdivisions)
+        names = (*calendar.subdivisions, *calendar.subdivisions_aliases)
         if spellings := [name for name in names if name.lower() == region.lower()]:
             return f"{country}-{region if region in spellings else spellings[0]}"
+        for spelling in (region.upper(), region.title()) if region and names else ():
+            with suppress(NotImplementedError):  # the package accepts former codes that it does not list
+                type(calendar)(subdiv=spelling)
+                return f"{country}-{spelling}"
     raise ScheduleError(
         code="holidays_unknown",
         field="except",

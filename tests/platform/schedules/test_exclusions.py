@@ -17,7 +17,7 @@ from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import GapReason
 from tocsin.schedules import ScheduleError, canonical, parse
 from tocsin.schedules.budget import step_budget
-from tocsin.schedules.holiday_calendars import holidays_of
+from tocsin.schedules.holiday_calendars import calendar_code, holidays_of
 
 BERLIN = "Europe/Berlin"
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -312,3 +312,9 @@ def test_count_equals_the_number_of_visited_times(seed: int) -> None:
     expected = sum(time <= upto for time in schedules.preview(schedule, after, 400))
     assert schedules.count_between(schedule, after, upto, 1000) == (expected, False)
     assert schedules.count_between(schedule, after, upto, 3) == (min(expected, 3), expected > 3)
+
+
+@pytest.mark.filterwarnings("ignore:This subdivision is deprecated")
+@pytest.mark.parametrize("code", ["FR-Alsace-Moselle", "NZ-New Plymouth", "IN-OR"])
+def test_former_codes_of_regions_are_accepted(code: str) -> None:
+    assert calendar_code(code.lower()) == code
