@@ -42,7 +42,9 @@ PRIVATE = {
 }
 # Methods that the source replaces in a class or an object, by the module that defines them.
 REPLACED = {
-    "anyio._backends._asyncio": ("_deliver_cancellation",),
+    "anyio._backends._asyncio": ("_deliver_cancellation", "_child_scopes"),
+    "asyncio.tasks": ("all_tasks", "as_completed"),
+    "logging.__init__": ("basicConfig",),
     "celery.app.amqp": ("send_task_message",),
     "celery.app.base": ("send_task",),
     "celery.app.control": ("broadcast",),
@@ -53,7 +55,16 @@ REPLACED = {
     "kombu.transport.pyamqp": ("qos_semantics_matches_spec",),
     "kombu.transport.redis": ("_put",),
 }
-CALLBACKS = {"on_blocked", "on_unblocked", "nowfun"}  # attributes that are meant to hold a function
+# Attributes and events that are meant to get a function, and the hash that `_GatheringFuture` inherits.
+HOOKS = {
+    "on_blocked",
+    "on_unblocked",
+    "nowfun",
+    "after_commit",
+    "after_transaction_end",
+    "follow",
+    "__hash__",
+}
 # Overridden methods that are internal to their packages.
 OVERRIDDEN = {
     "celery.Celery": "_connection",
@@ -159,7 +170,7 @@ def replaced_names(source: str) -> Iterator[str]:
 
 def test_no_other_method_is_replaced() -> None:
     names = {name for _, source in all_modules() for name in replaced_names(source)}
-    assert names - CALLBACKS == set().union(*REPLACED.values())
+    assert names - HOOKS == set().union(*REPLACED.values())
 
 
 @pytest.mark.slow
