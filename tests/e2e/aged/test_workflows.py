@@ -11,6 +11,7 @@ from psycopg.types.json import Jsonb
 from tests.api.teams import listed, start_workflow
 from tests.platform.store.calls import as_worker
 from tests.support.api import Api, problem
+from tests.support.databases import scalar
 from tests.support.simulated_workflows import activity, child, key_from
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
@@ -151,6 +152,28 @@ def test_live_workflows_of_many_days(past: Past, api: Api) -> None:
     with api.db.transaction():
         usage = {item.release: item.workflows for item in pins.usage(api.db, Releases([guardian]))}
     assert usage == {"v1": 33, "v0": 32}
+
+
+def test_job_whose_workflows_began_on_many_days_is_paused_resumed_and_deleted(past: Past, api: Api) -> None:
+    job = {"name": "billing", "schedule": "@yearly", "task": {"workflow": {"name": "shop.subscribe"}}}
+    api.http.post("/jobs", json=job).raise_for_status()
+    of_job = RunKey(scalar(api.db, "SELECT job_id FROM jobs"), 0)
+    for age in AGES:
+        past.run(of_job, age, "scheduled", origin="schedule", reason="sleeping", started_at=past.ago(age))
+    unbegun = past.run(of_job, 100, "scheduled", origin="schedule")
+    past.insert("triggers", unbegun, fire_at=past.now, kind="run", job_version=1)
+
+    def reason() -> str | None:
+        return api.http.get(f"/runs/{unbegun}").json()["reason"]
+
+    paused = api.http.post("/jobs/name:billing/pause").raise_for_status().json()
+    assert f"{len(AGES)} runs" in str(paused["warnings"])
+    assert reason() == "job_paused"
+    api.http.post("/jobs/name:billing/resume").raise_for_status()
+    assert reason() is None
+    api.http.delete("/jobs/name:billing").raise_for_status()
+    assert reason() == "job_deleted"
+    assert scalar(api.db, "SELECT count(*) FROM live_runs") == len(AGES)
 
 
 def test_ended_workflows_of_many_days(past: Past, api: Api) -> None:

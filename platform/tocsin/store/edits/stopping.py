@@ -28,7 +28,7 @@ from tocsin.store.transitions.edits import (
     CANCEL_OF_DELETED,
     HOLD,
     IS_STOPPED,
-    LIVE_RUNS,
+    LIVE_TIMES,
     RESUME,
     SAME_RUN,
     STOPPED_JOBS,
@@ -55,7 +55,10 @@ FROM {_KEYS} JOIN jobs USING (partition_id, job_id)
 _UNFINISHED = f"""WITH {STOPPED_JOBS.format(reads_history="task_kind = 'workflow'")}
 SELECT e.job_id, e.name, count(*) FILTER (WHERE {IS_STOPPED}) AS held, count(*) FILTER (WHERE NOT {IS_STOPPED}),
        (array_agg(r.scheduled_at ORDER BY r.scheduled_at) FILTER (WHERE NOT {IS_STOPPED}))[:{MAX_NAMED_RUNS}]
-{LIVE_RUNS} GROUP BY e.job_id, e.name ORDER BY e.name
+{LIVE_TIMES} CROSS JOIN LATERAL (
+    SELECT * FROM live_runs
+    WHERE (partition_id, job_id, scheduled_at) = (e.partition_id, e.job_id, k.scheduled_at) OFFSET 0
+) r WHERE r.own IS NULL GROUP BY e.job_id, e.name ORDER BY e.name
 """
 
 
@@ -95,13 +98,13 @@ def unfinished(conn: psycopg.Connection[Any], job_ids: Sequence[UUID]) -> list[U
     """Return the live runs of these jobs, without the jobs that have none."""
     return [
         UnfinishedRuns(name, held, continuing, [key_of(job_id, at) for at in times or ()])
-        for job_id, name, held, continuing, times in _execute(conn, _UNFINISHED, job_ids)
+        for job_id, name, held, continuing, times in conn.execute(_UNFINISHED.encode(), _arguments(job_ids))
     ]
 
 
 def _execute(conn: psycopg.Connection[Any], statement: str, job_ids: Sequence[UUID]) -> psycopg.Cursor[Any]:
-    """Execute a statement about the live runs of these jobs."""
-    bound = days_of_jobs(conn, job_ids).bind(statement)
+    """Execute a statement about the runs of these jobs that have not begun."""
+    bound = days_of_jobs(conn, job_ids, only_unbegun=True).bind(statement)
     return conn.cursor(row_factory=namedtuple_row).execute(bound, _arguments(job_ids))
 
 

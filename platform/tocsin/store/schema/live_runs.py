@@ -73,17 +73,18 @@ ON CONFLICT DO NOTHING
 _DAYS_OF_JOBS = """
 SELECT nullif(live_horizon(), '-infinity'), ARRAY(
     SELECT DISTINCT date_trunc('day', c.scheduled_at, 'UTC')
-    FROM unnest(%s::int2[], %s::uuid[]) AS k (partition_id, job_id) JOIN old_live_runs c USING (partition_id, job_id))
+    FROM unnest(%s::int2[], %s::uuid[]) AS k (partition_id, job_id) JOIN old_live_runs c USING (partition_id, job_id)
+    WHERE NOT %s OR c.started_at IS NULL OR c.reason = 'job_paused')
 """
 
 
-def days_of_jobs(conn: Connection[Any], job_ids: Sequence[UUID]) -> Days:
-    """Return days that contain all live runs of these jobs, for statements that lock or change them.
+def days_of_jobs(conn: Connection[Any], job_ids: Sequence[UUID], *, only_unbegun: bool = False) -> Days:
+    """Return days that contain the live runs of these jobs, for statements that lock or change them.
 
     Weakness: they are not limited to MAX_DAYS, so the locks grow with the days on which these runs began.
     """
     jobs = (array([*map(partition_of, job_ids)]), array(job_ids))
-    ((horizon, old_days),) = conn.execute(_DAYS_OF_JOBS, jobs).fetchall()
+    ((horizon, old_days),) = conn.execute(_DAYS_OF_JOBS, (*jobs, only_unbegun)).fetchall()
     return Days.between(horizon, None).union(Days.of(old_days))
 
 

@@ -12,10 +12,10 @@ SAME_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.schedu
 _THAT_RUN = f"{SAME_RUN} AND ON_DAYS(x.scheduled_at)"  # in a table with days
 _SAME_JOB = "x.partition_id = e.partition_id AND x.job_id = e.job_id"
 
-# The live runs `r` of the jobs in `edits e`.
+# The scheduled times `k` of the live runs of the jobs in `edits e`.
 # Index: triggers_job, upstream_waits_pkey, gate_queue_pkey, runs_queued, runs_leased, runs_limited; runs_pkey for
 # workflows, which sleep without a trigger. Cost: the live runs of these jobs, and the recent runs of workflow jobs.
-LIVE_RUNS = f"""FROM edits e CROSS JOIN LATERAL (
+LIVE_TIMES = f"""FROM edits e CROSS JOIN LATERAL (
         SELECT scheduled_at FROM triggers x WHERE {_SAME_JOB} AND kind = 'run'
         UNION SELECT scheduled_at FROM upstream_waits x WHERE {_SAME_JOB}
         UNION SELECT scheduled_at FROM gate_queue x WHERE {_SAME_JOB}
@@ -24,7 +24,9 @@ LIVE_RUNS = f"""FROM edits e CROSS JOIN LATERAL (
         UNION SELECT scheduled_at FROM live_runs x WHERE {_SAME_JOB} AND limited
               AND status IN ('scheduled', 'waiting', 'queued', 'running')
         UNION SELECT scheduled_at FROM live_runs x WHERE e.was_workflow AND {_SAME_JOB}
-    ) k JOIN runs r ON r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at = k.scheduled_at
+    ) k"""
+_LIVE_RUNS = f"""{LIVE_TIMES}
+    JOIN runs r ON r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at = k.scheduled_at
     WHERE ON_DAYS(r.scheduled_at) AND r.finished_at IS NULL AND r.own IS NULL"""
 
 _LOCK_RUNS = "ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r"
@@ -36,7 +38,7 @@ EDITS = """edits AS MATERIALIZED (
 )"""
 
 LOCKED_RUNS = f"""live AS MATERIALIZED (
-    SELECT r.*, e.was_workflow, e.is_other_kind, e.has_policy, e.task {LIVE_RUNS} {_LOCK_RUNS}
+    SELECT r.*, e.was_workflow, e.is_other_kind, e.has_policy, e.task {_LIVE_RUNS} {_LOCK_RUNS}
 )"""
 # A poll needs the address and the headers of its call. A workflow reads its function and arguments from its history,
 # and a container is found by its name, so these need the old task only if the kind changes.
@@ -103,7 +105,7 @@ IS_STOPPED = (
     "(r.origin = 'schedule' AND r.started_at IS NULL AND r.past_attempts IS NULL AND r.status <> 'running')"
 )
 _STOPPED = f"""WITH {STOPPED_JOBS.format(reads_history="false")}, stopped AS MATERIALIZED (
-    SELECT r.*, e.namespace {LIVE_RUNS} AND {IS_STOPPED} {_LOCK_RUNS}
+    SELECT r.*, e.namespace {_LIVE_RUNS} AND {IS_STOPPED} {_LOCK_RUNS}
 )"""
 # For a pause; `run_sql/held_runs.py` describes the result.
 HOLD = f"""{_STOPPED}
