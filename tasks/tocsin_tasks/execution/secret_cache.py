@@ -32,6 +32,8 @@ KEPT_SECONDS = 3600.0
 MAX_CACHED = 1000  # sets of secrets
 _WITHOUT_SECRETS = (WORKFLOW, ACTIVITY, "celery")  # kinds whose arguments are only data
 _THREADS = 4
+# The first read would import these, and delay the runs of a burst by half a second.
+_NEEDED_MODULES = ("tocsin.store.secrets.records", "cryptography.hazmat.primitives.ciphers.aead")
 _Key = tuple[str, frozenset[str]]  # namespace, names
 
 
@@ -54,8 +56,8 @@ class SecretCache:
         self._known: OrderedDict[_Key, tuple[Secrets, float]] = OrderedDict()
         self._reading: dict[_Key, asyncio.Future[Secrets]] = {}
         if keys:
-            # The first read would import SQLAlchemy, and delay the runs of a burst by half a second.
-            import_module("tocsin.store.secrets.records")
+            for module in _NEEDED_MODULES:
+                import_module(module)
 
     async def of(self, claimed: Claimed, deadline: float) -> Secrets:
         """Return the secrets in the attempt's task; `deadline` is on the monotonic clock. Raises SecretsError."""
