@@ -100,7 +100,7 @@ CREATE TABLE triggers (
 -- (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END);
 -- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
 -- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/edits.py
--- (LIVE_RUNS, RESUME); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS);
+-- (LIVE_TIMES, RESUME); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS);
 -- store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
@@ -169,12 +169,12 @@ CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) 
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
 -- store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL);
 -- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
--- (LIVE_RUNS); celery_beat/django_state.py (_UNSENT).
+-- (LIVE_TIMES); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
 -- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
 -- (RELEASE_OF_JOBS); store/runs/cancellation.py (release_next); store/runs/summary.py; store/runs/wait_causes.py
 -- (earlier_runs); store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py
--- (FIRE_IDLE); store/transitions/edits.py (LIVE_RUNS); store/triggers/sql.py (COUNT_LIVE).
+-- (FIRE_IDLE); store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
 -- (_UNCOPIED).
@@ -183,7 +183,7 @@ CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRA
 -- store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE);
 -- store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
 -- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
--- (LIVE_RUNS); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS,
+-- (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS,
 -- _stuck_keys); store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);

@@ -93,10 +93,11 @@ def test_fired_triggers_are_not_read_again_before_the_vacuum(bench: Bench) -> No
     assert last["Shared Hit Blocks"] < 0.7 * first["Shared Hit Blocks"]
 
 
-def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench) -> None:
+@pytest.mark.parametrize("jobs", [1, 40])
+def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench, jobs: int) -> None:
     """A backfill has many runs of one job in a day, for which there are no statistics yet."""
     at = bench.now() - timedelta(seconds=DUE)
-    job = bench.job()
+    job, *_ = [bench.job() for _ in range(jobs)]
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind)"
         " SELECT partition_id, job_id, %s + n * interval '1 second', 'scheduled', 'backfill', 0, 1, tier, task_kind"
@@ -182,6 +183,29 @@ def test_worker_statements_read_only_their_own_runs(bench: Bench, counted: str) 
         assert plan["Actual Rows"] == len(few), name
         # Output texts are joined by number, which compares only the batch's few rows with each other.
         assert compared_in_vain(plan) <= (len(few) ** 2 if name == "finish" else 0), name
+
+
+@pytest.mark.parametrize("size", [200, 2000])
+def test_first_burst_of_a_day_is_not_compared_with_each_key(bench: Bench, size: int) -> None:
+    """Without statistics, the limits of the day must not make its table look nearly empty."""
+    job, at = bench.job(), bench.now() - timedelta(seconds=1)
+    bench.conn.execute(
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind)"
+        " SELECT partition_id, job_id, %s + n * interval '1 microsecond', 'queued', 'schedule', 1, 1, tier, task_kind"
+        " FROM jobs, generate_series(0, 1999) AS n",
+        (at,),
+    )
+    bench.conn.execute(async_connections.SESSION_SQL)
+    held = [Lease(key=RunKey(job, to_micros(at) + n), attempt=1, token=uuid4()) for n in range(size)]
+    statements, comparisons = _statements(held), {}
+    for name in ("claim", "heartbeat", "end"):
+        statement, arguments = statements[name]
+        plan = bench.conn.execute("EXPLAIN (ANALYZE, FORMAT JSON) " + statement, arguments).fetchone()[0][0][
+            "Plan"
+        ]
+        assert plan["Actual Rows"] == size
+        comparisons[name] = compared_in_vain(plan)
+    assert comparisons == {"claim": 0, "heartbeat": 0, "end": 0}
 
 
 def test_search_for_due_checks_reads_no_future_check(bench: Bench) -> None:

@@ -25,6 +25,7 @@ from tocsin.model.job import After
 from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
 from tocsin.model.upstream import Period
 from tocsin.schedules import Schedule
+from tocsin.store.run_sql.live_lookup import live_run_of
 from tocsin.store.run_sql.related_runs import key_at, stand_ins, states_of, with_newest_repairs
 from tocsin.store.runs import sql as run_sql
 from tocsin.store.schema import days
@@ -78,7 +79,7 @@ WHERE partition_id = %s AND job_id = %s AND first_at <= %s AND last_at >= %s AND
 
 # Index: runs_queued of the last hour's days, one probe per partition; gate_queue_requested. Whether runs on time have
 # waited for a second for a worker of the pool, or for a permit of the concurrency limit.
-CONTENDED = """
+CONTENDED = f"""
 SELECT EXISTS (
     SELECT FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
     CROSS JOIN LATERAL (
@@ -93,7 +94,7 @@ SELECT EXISTS (
     ) waiting
 ) OR EXISTS (
     SELECT FROM gate_queue q
-    JOIN live_runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
+    JOIN {live_run_of("q")} r ON true
     WHERE q.gate = %(limit_key)s AND r.origin <> 'backfill'
 )
 """

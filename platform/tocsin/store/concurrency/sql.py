@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tocsin.store.run_sql import accounts
+from tocsin.store.run_sql.live_lookup import live_run_of
 
 
 def queue_order(row: str) -> str:
@@ -53,7 +54,7 @@ CROSS JOIN LATERAL (
         AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause' OFFSET 0)
     ORDER BY {queue_order("q")} LIMIT %s
 ) q
-LEFT JOIN live_runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
+LEFT JOIN {live_run_of("q")} r ON true
 LEFT JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
 ORDER BY {queue_order("q")}
 """
@@ -65,7 +66,7 @@ SELECT k.job_id, k.scheduled_at,
        (r.status IS NULL OR r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause') IS TRUE,
        q.job_id IS NOT NULL, q.job_id IS NOT NULL AND {accounts.HAS_BEGUN}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
-LEFT JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+LEFT JOIN {live_run_of("k")} r ON true
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 

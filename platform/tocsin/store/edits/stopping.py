@@ -17,6 +17,7 @@ from sqlalchemy import Connection
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import RunStatus
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
+from tocsin.store.run_sql.live_lookup import live_run_of
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.runs.cancellation import count_ended
 from tocsin.store.runs.manual import key_of
@@ -55,10 +56,8 @@ FROM {_KEYS} JOIN jobs USING (partition_id, job_id)
 _UNFINISHED = f"""WITH {STOPPED_JOBS.format(reads_history="task_kind = 'workflow'")}
 SELECT e.job_id, e.name, count(*) FILTER (WHERE {IS_STOPPED}) AS held, count(*) FILTER (WHERE NOT {IS_STOPPED}),
        (array_agg(r.scheduled_at ORDER BY r.scheduled_at) FILTER (WHERE NOT {IS_STOPPED}))[:{MAX_NAMED_RUNS}]
-{LIVE_TIMES} CROSS JOIN LATERAL (
-    SELECT * FROM live_runs
-    WHERE (partition_id, job_id, scheduled_at) = (e.partition_id, e.job_id, k.scheduled_at) OFFSET 0
-) r WHERE r.own IS NULL GROUP BY e.job_id, e.name ORDER BY e.name
+{LIVE_TIMES} CROSS JOIN LATERAL (SELECT e.partition_id, e.job_id, k.scheduled_at) key
+CROSS JOIN {live_run_of("key")} r WHERE r.own IS NULL GROUP BY e.job_id, e.name ORDER BY e.name
 """
 
 

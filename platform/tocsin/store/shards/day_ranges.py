@@ -37,6 +37,9 @@ _RECENT_DAYS = 2  # before today, in the first statement of a scan
 _DAY_US = 86_400_000_000
 _FIRST_DAY, _END_DAY = -719_161, 2_932_895  # nearly the range of `datetime`
 _MARKER = re.compile(r"ON_DAYS\(([\w.]+)\)")
+# Without statistics, as just after midnight, PostgreSQL expects a range to match 0.5 % of a day's rows, and would
+# compare all of them with each key. This alternative matches no row and no partition, but is estimated at a third.
+_NEVER = r"\1 < timestamptz '-infinity'"
 # System catalogs. Cost: one row for each day.
 _EXISTING = """
 SELECT to_date(right(c.relname, 8), 'YYYYMMDD') - date '1970-01-01'
@@ -120,7 +123,7 @@ def _bound(days: Days, statement: str) -> str:
         rf"\1 >= timestamptz '{first.date()} UTC' AND \1 < timestamptz '{end.date()} UTC'"
         for first, end in days._times()
     ]
-    return _MARKER.sub(f"({' OR '.join(parts) or 'false'})", statement)
+    return _MARKER.sub(f"({' OR '.join([*parts, _NEVER]) if parts else 'false'})", statement)
 
 
 def groups(items: Sequence[T], key_of: Callable[[T], RunKey]) -> list[Sequence[T]]:

@@ -9,7 +9,8 @@ WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND attempt = %s A
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. The lease is not renewed
 # beyond the deadline: a worker that hangs but still sends heartbeats cannot keep a run for ever. A run awaiting a callback
-# has its lease until the deadline, which a late heartbeat must not shorten.
+# has its lease until the deadline, which a late heartbeat must not shorten. The CASE keeps the planner from taking
+# `IS NULL` for a rare condition, and comparing all runs of a new day with each key.
 HEARTBEAT = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
@@ -20,8 +21,8 @@ UPDATE runs r SET lease_expires_at = least(c.now + %(lease)s, r.deadline_at + %(
                                            c.now + (r.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second')
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
-  AND ON_DAYS(r.scheduled_at) AND r.attempt = h.attempt AND r.lease_token = h.token
-  AND r.suspension IS NULL
+  AND ON_DAYS(r.scheduled_at) AND r.attempt = h.attempt
+  AND CASE WHEN r.suspension IS NULL THEN r.lease_token = h.token END
 RETURNING r.job_id, r.scheduled_at, r.cancel_requested
 """
 

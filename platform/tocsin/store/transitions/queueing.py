@@ -38,7 +38,8 @@ def _as_edited(attempt: str) -> str:
 # started by workflows. A run under a concurrency limit waits before its first attempt; a retry keeps its permit,
 # and waits only for a rate.
 # Activities wait as `scheduled`, so that their workflow can cancel them. Triggers and jobs are joined first: otherwise, while
-# a day has no statistics yet, the planner would read all runs of a job for each trigger.
+# a day has no statistics yet, the planner would read all runs of a job for each trigger. The CASE keeps it from
+# searching the day for the status.
 SEND = f"""
 WITH due AS MATERIALIZED (
     SELECT t.* FROM unnest(%(partitions)s::int2[]) AS o (partition_id)
@@ -64,9 +65,8 @@ WITH due AS MATERIALIZED (
            account = {accounts.appended(accounts.node_wait("j.fire_at"))}, {_as_edited("j.attempt")}
     FROM asked j
     WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at AND ON_DAYS(r.scheduled_at)
-      AND r.status = 'scheduled' AND r.reason IS DISTINCT FROM 'job_paused'
-      AND (r.attempt = j.attempt - 1
-           OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')))
+      AND CASE WHEN r.status = 'scheduled' AND r.reason IS DISTINCT FROM 'job_paused' THEN r.attempt = j.attempt - 1
+           OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')) END
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
               {accounts.IS_LATE_ON_PURPOSE} OR {accounts.DUE_AT} > r.scheduled_at + interval '1 second' AS is_late,
               {POOL} AS pool, {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,

@@ -20,7 +20,7 @@ DAY = timedelta(days=1)
 def test_neighbouring_days_are_one_range() -> None:
     assert Days.of([NOON + 9 * DAY, NOON, NOON + DAY]).bind("ON_DAYS(at)") == (
         "(at >= timestamptz '2027-03-01 UTC' AND at < timestamptz '2027-03-03 UTC'"
-        " OR at >= timestamptz '2027-03-10 UTC' AND at < timestamptz '2027-03-11 UTC')"
+        " OR at >= timestamptz '2027-03-10 UTC' AND at < timestamptz '2027-03-11 UTC' OR at < timestamptz '-infinity')"
     )
     assert Days.of([]).bind("ON_DAYS(at)") == "(false)"
 
