@@ -27,7 +27,7 @@ from tocsin.store.schema import last_runs
 from tocsin.store.schema.kept_runs import LATE, KeptRuns
 from tocsin.store.schema.lock_timeouts import lock_timeout
 from tocsin.store.shards.arrays import key_arguments
-from tocsin.store.shards.connections import DirectConnection, is_direct
+from tocsin.store.shards.connections import DirectConnection, is_direct, transaction
 
 log = logging.getLogger(__name__)
 # The tables that `tables` partitions by day.
@@ -270,7 +270,7 @@ def _without_moves(connection: Connection) -> AbstractContextManager[bool]:
 
 @contextmanager
 def _lock_in_transaction(connection: Connection) -> Iterator[bool]:
-    with connection.transaction():
+    with transaction(connection):
         connection.execute("SET LOCAL tocsin.mover = 'on'")
         yield connection.execute(f"SELECT pg_try_advisory_xact_lock({MOVE_LOCK})").fetchall() == [(True,)]
 

@@ -258,8 +258,11 @@ def test_retention_needs_no_session_of_a_pooler(
         def execute_in_any_session(*arguments, **options):
             if pooled.info.transaction_status == TransactionStatus.IDLE:
                 assert not history.conn.execute(_SESSION_STATE).rowcount
+            if "WITH RECURSIVE" in str(arguments[0]):  # compiling this statement takes seconds
+                assert execute("SHOW jit").fetchone() == ("off",)
             return execute(*arguments, **options)
 
         monkeypatch.setattr(pooled, "execute", execute_in_any_session)
+        assert kept_runs.is_overdue(pooled, history.day, history.oldest)
         assert days.drop_before(pooled, history.oldest) == [history.day + DAY]
     assert [history.keys(table) for table in days.DAILY] == [kept] * len(days.DAILY)
