@@ -12,6 +12,7 @@ from pydantic_core import to_jsonable_python
 
 from tocsin.config.variables import read_variable
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.rules import chapter_rules
 
 # Receives the values that the code of a workflow encodes; see `added_fields`.
 observer: ContextVar[Callable[[Any], None] | None] = ContextVar("tocsin_encoded", default=None)
@@ -64,12 +65,18 @@ def sort_key(value: Any) -> str:
 
 
 def _sorted(value: Any) -> Any:
-    """Return the value with its sets converted to sorted lists."""
+    """Return the value with its sets converted to sorted lists. Raises ValueError if a dict would lose an item."""
     if isinstance(value, set | frozenset):
         return sorted(map(_sorted, value), key=sort_key)
+    if isinstance(value, dict) and _has_colliding_keys(value) and chapter_rules.get().refuses_colliding_keys:
+        raise ValueError("two keys of a dict have the same text, such as 1 and '1'; use keys of one type")
     if type(value) is dict:
         return {key: _sorted(part) for key, part in value.items()}
     return [_sorted(part) for part in value] if type(value) in (list, tuple) else value
+
+
+def _has_colliding_keys(value: dict[Any, Any]) -> bool:
+    return len(set(map(type, value))) > 1 and len(to_jsonable_python(dict.fromkeys(value))) < len(value)
 
 
 def json_size(value: Any) -> int:

@@ -42,9 +42,13 @@ class Rules:
         self.holds_messages_in_cleanup = since_4  # a chapter receives messages after `continue_as_new`
         self.accepts_narrowed_values = since_4  # a value that its validator narrows to a subclass is refused
 
+        self.refuses_colliding_keys = (
+            number >= 5
+        )  # of the keys 1 and "1" in plain JSON, only the last arrives
+
 
 _numbered = cache(Rules)
-CURRENT_RULES = _numbered(4)
+CURRENT_RULES = _numbered(5)
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[Rules] = ContextVar("tocsin_rules", default=CURRENT_RULES)
 

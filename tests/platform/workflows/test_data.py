@@ -306,6 +306,16 @@ def test_unresolved_annotation_affects_only_its_own_parameter() -> None:
     assert "name 'Fraction' is not defined" in error
 
 
+def test_keys_with_the_same_text_lose_no_item() -> None:
+    value = {1: "a", "1": "b"}
+    with pytest.raises(NotJsonError, match="two keys of a dict"):
+        stored(Any, [{"counts": value}])
+    assert stored(Any, {1: "a", "2": "b"}) == {"1": "a", "2": "b"}
+    assert read(dict[int | str, str], stored(dict[int | str, str], value)) == value
+    with rules(4):
+        assert stored(Any, value) == {"1": "b"}
+
+
 def test_chapters_of_earlier_releases_write_and_read_as_before() -> None:
     with rules(2):
         for value in (CardPayment(5, "visa"), Invoice(cents=250), Hidden(cents=250), Patch(), BERLIN):
