@@ -28,6 +28,7 @@ SELECT DISTINCT owner FROM partitions
 WHERE partition_id = ANY(%s) AND owner <> ALL(%s) AND taken_at > clock_timestamp() - interval '1 minute'
 """
 # Both tables have 1,024 rows at most.
+_KNOWN = "SELECT partition_id FROM partitions UNION SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL"
 _PRESENT = """
 SELECT partition_id FROM partitions EXCEPT SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL
 """
@@ -75,7 +76,10 @@ def ownership(cluster: Cluster) -> Iterator[Finding]:
     if not nodes:
         yield finding("nodes_missing", "no scheduler node is running, so no jobs are started")
         return
-    settled = [item for item in partitions if not cluster.settings.shards.moving(item.partition)]
+    shards = cluster.settings.shards
+    settled = [
+        item for item in partitions if not (shards.moving(item.partition) or item.partition in shards.lost)
+    ]
     if unowned := [item.partition for item in settled if item.state is State.UNOWNED]:
         detail = f"no node owns {counted(len(unowned), 'partition')}: {spans(unowned)}"
         if foreign := _foreign_nodes(cluster, unowned, list(nodes)):
@@ -90,10 +94,23 @@ def ownership(cluster: Cluster) -> Iterator[Finding]:
         yield finding("partitions_disputed", detail, node=disputed[0].nodes[0])
 
 
-def duplicates(cluster: Cluster) -> Iterator[Finding]:
-    """Check for partitions that a shard still has, although another one has received them since."""
+def moved_partitions(cluster: Cluster) -> Iterator[Finding]:
+    """Check that each moved partition is in the target of its last move, and in no other shard."""
     shards = cluster.settings.shards
+    if shards.lost and len(cluster.databases) == len(shards.shards):
+        yield finding(
+            "shard_unknown",
+            f"partitions {spans(shards.lost)} were moved to a database that these settings lack",
+        )
     for shard, conn in cluster.databases.items():
+        absent = (
+            shards.partitions_of(shard) - shards.lost - {partition for (partition,) in conn.execute(_KNOWN)}
+        )
+        if lost := [partition for partition in absent if shards.generation_of(partition)]:
+            detail = (
+                f"partitions {spans(lost)} were moved to shard {shard.name}, which lacks their jobs and runs"
+            )
+            yield finding("partitions_lost", detail, shard=shard.name)
         copies = [partition for (partition,) in conn.execute(_PRESENT) if shards.generation_of(partition)]
         for holder, partitions in shards.group(copies).items():
             if holder != shard:
@@ -146,7 +163,7 @@ CHECKS: tuple[Any, ...] = (
     direct_addresses,
     own_role,
     entries,
-    duplicates,
+    moved_partitions,
     ownership,
     *services.CHECKS,
     provider,

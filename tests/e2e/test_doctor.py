@@ -680,7 +680,11 @@ def test_clock_that_is_wrong(cluster: Cluster) -> None:
 
 
 def test_every_kind_of_finding_is_planted() -> None:
-    of_two_shards = {"partitions_duplicated"}  # tests/e2e/test_procedures.py
+    of_two_shards = {
+        "partitions_duplicated",
+        "partitions_lost",
+        "shard_unknown",
+    }  # tests/e2e/test_procedures.py
     of_private_servers = {"archive_failing", "disk_full"}  # tests/platform/diagnosis/test_storage.py
     assert {*FAULTS, "direct_url_missing", "clock_skew", *of_private_servers, *of_two_shards} == set(KINDS)
 

@@ -182,3 +182,28 @@ def test_source_that_was_restored_to_before_its_move_is_found_and_repaired(
         assert http.get(f"/jobs/name:{name}").status_code == 200
         assert [job["name"] for job in http.get("/jobs").json()["items"]] == [name]
     databases.drop(backup)
+
+
+def test_doctor_finds_a_target_that_is_not_named_or_was_restored_to_before_its_move(
+    databases: Databases, database_url: str, new_database: Callable[..., str], rabbitmq_vhost: str
+) -> None:
+    def findings(addresses: str) -> str:
+        env = {
+            "TOCSIN_DATABASE_URL": addresses,
+            "TOCSIN_BROKER_URL": rabbitmq_vhost,
+            "TOCSIN_NODE_LEASE": "1",
+        }
+        return "".join(tocsin("doctor", **env)[1:])
+
+    spare = new_database(migrated=False)
+    addresses = f"0-1023={database_url},spare={spare}"
+    assert tocsin("db", "upgrade", TOCSIN_DATABASE_URL=addresses)[0] == 0
+    backup = databases.create(template=spare.rpartition("/")[2])
+    move = ("cluster", "shard", "move", "4-15", "--to", "spare", "--settle", "0")
+    assert tocsin(*move, TOCSIN_DATABASE_URL=addresses)[0] == 0
+
+    assert "4-15" not in findings(addresses)
+    assert "partitions 4-15 were moved to a database that these settings lack" in findings(database_url)
+    restored = f"0-1023={database_url},spare={databases.server.url_of(backup)}"
+    assert "partitions 4-15 were moved to shard spare, which lacks their jobs" in findings(restored)
+    databases.drop(backup)

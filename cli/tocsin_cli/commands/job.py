@@ -243,9 +243,9 @@ def _delete_one(
     if live := live_runs():
         count = f"{len(live)} or more" if len(live) == _MAX_LISTED_RUNS else len(live)
         advice = (
-            "will be cancelled with the job"
+            "the deletion cancels all live runs"
             if cancel_runs
-            else "waiting scheduled runs will be cancelled, and with --cancel-runs all"
+            else "scheduled runs that have not begun will be cancelled; --cancel-runs also cancels the others"
         )
         note(f"{count} {'run has' if count == 1 else 'runs have'} not ended; {advice}")
     if "notice" in job_data["task"]:

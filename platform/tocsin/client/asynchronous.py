@@ -559,7 +559,7 @@ class AsyncClient:
             if run.final:
                 return run
             if end is not None and monotonic() >= end:
-                raise StillRunningError(f"{run_id} is {run.status} after {timeout:g} s")
+                raise StillRunningError(f"{run_id} is still {run.status} after {timeout:g} s")
 
     async def logs(
         self, run_id: str, *, attempt: int | None = None, follow: bool = False, patience: float | None = None

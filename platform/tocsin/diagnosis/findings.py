@@ -130,6 +130,10 @@ KINDS: dict[str, Kind] = {
         "check `tocsin cluster partition list`, and search the logs of the nodes for partitions_refused and "
         "shard_failed",
     ),
+    "shard_unknown": Kind(E, "name all databases in TOCSIN_DATABASE_URL, for every process"),
+    "partitions_lost": Kind(
+        E, "restore shard {shard} to a moment after that move; see `tocsin help restore`"
+    ),
     "partitions_duplicated": Kind(
         E, "delete the outdated copies: run `tocsin cluster shard move RANGE --to {shard}` for each range"
     ),
