@@ -59,7 +59,9 @@ KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so t
 ANONYMOUS = Principal(name="nobody", namespace="default", role=Role.VIEWER)
 SLASH = "%2F"  # slash within a path parameter, such as a child workflow's ID; decoded only after routing
 LIMITS = "tocsin.limits"  # key of the request's scope that holds extra response headers
-_ACCESS_CODES = frozenset({"unauthenticated", "forbidden"})
+_PERMANENT_CODES = frozenset(
+    {"unauthenticated", "forbidden", "not_found", "gone", "bad_cursor"}
+)  # end a stream
 _PREFIX = re.compile(r"(/[\w.~-]+)+", re.ASCII)
 _active_requests: Counter[str] = Counter()  # by Authorization header; used only by the event loop
 Endpoint = Callable[[Request], Awaitable[Response]]
@@ -280,7 +282,7 @@ async def _stream(
             try:
                 response = await poll(response.position)
             except (ApiError, ShardUnavailableError) as error:
-                if error.code in _ACCESS_CODES:
+                if error.code in _PERMANENT_CODES:
                     return  # the client reconnects and receives the error
                 response = replace(response, body=b"", awaited=None)  # overloaded or unavailable: poll again
 

@@ -85,6 +85,11 @@ async def follow(call: Call) -> ApiResponse:
         run_id, after, has_ended = match[1], int(match[2]), bool(match[3])
 
     def respond(key: RunKey, page: streams.Page) -> ApiResponse:
+        if page.is_beyond_end:
+            fix = (
+                "read this stream from its start, or after a reset of the workflow the earlier run by its ID"
+            )
+            raise ApiError("bad_cursor", f"the stream of {key} has no item {after}", fix=fix)
         last = page.items[-1].id if page.items else after
         if has_ended and _is_last(page) and not page.items:  # browsers reconnect after the end, until a 204
             return ApiResponse(status=204)
@@ -96,15 +101,7 @@ async def follow(call: Call) -> ApiResponse:
         return replace(response, awaited=AwaitedEvent(key=key, after_item=last), has_more=page.has_more)
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        page = streams.read(conn, Position(key, after, call.namespace))
-        if (
-            after
-            and not page.items
-            and not streams.read(conn, Position(key, after - 1, call.namespace)).items
-        ):
-            fix = "if the workflow was reset, read the earlier run by its ID, or this stream from its start"
-            raise ApiError("bad_cursor", f"the stream of {key} has no item {after}", fix=fix)
-        return respond(key, page)
+        return respond(key, streams.read(conn, Position(key, after, call.namespace)))
 
     key = parse_run_id(run_id) if call.position else None
     batches = key and call.runtime.batches(key.partition)

@@ -12,6 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.support.patience import PATIENCE
 from tests.support.workflows import Shop
 from tocsin import clock
 from tocsin.client import Client, RefusedError, StillRunningError, WorkflowFailedError, payloads
@@ -202,3 +203,19 @@ def test_test_environment_has_the_stream() -> None:
     assert flow.stream == CHAT[:5]
     flow.signal("close")
     assert list(flow.finish().stream) == CHAT
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("table", "code"), [("run_logs", "bad_cursor"), ("runs", "not_found")])
+def test_open_reader_gets_an_error_when_a_restore_removes_what_it_has_read(
+    shop: Shop, client: Client, table: str, code: str
+) -> None:
+    shop.worker(**WORKER)
+    run = client.start_workflow(streaming.chat)
+    reader = run.stream(timeout=PATIENCE)
+    assert len(list(islice(reader, 5))) == 5
+    with psycopg.connect(shop.platform.database_url) as conn:
+        conn.execute(f"DELETE FROM {table} WHERE job_id = %s", (parse_run_id(run.run_id).job_id,))
+    with pytest.raises(RefusedError) as raised:
+        next(reader)
+    assert raised.value.code == code

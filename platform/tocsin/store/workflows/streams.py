@@ -60,7 +60,9 @@ SELECT partition_id, job_id, scheduled_at, {STREAM_ATTEMPT}, last - count + 1, l
 # Index: runs_pkey and run_logs_pkey of the scheduled days, jobs_pkey. One statement reads status and items, so the
 # items of a workflow that has ended are complete.
 _READ = f"""
-SELECT k.n, r.status, start.after, page.first_line, page.lines, page.has_more
+SELECT k.n, r.status, start.after, page.first_line, page.lines, page.has_more,
+       page.lines IS NULL AND k.after > coalesce((
+           SELECT last_line FROM run_logs s WHERE {_OF_DAYS} ORDER BY first_line DESC LIMIT 1), 0)
 FROM unnest({_KEYS}, %(afters)s::int4[], %(namespaces)s::text[])
      WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, namespace, n)
 CROSS JOIN LATERAL (
@@ -139,6 +141,7 @@ class Page:
     status: str
     items: list[Item] = field(default_factory=list)
     has_more: bool = False
+    is_beyond_end: bool = False  # the position is after the last item, as after a restore
 
 
 def announcement(key: RunKey) -> str:
@@ -206,8 +209,8 @@ def _read_query(positions: Sequence[Position]) -> tuple[str, dict[str, Any]]:
 
 def _pages(rows: Iterable[Any], count: int) -> list[Page | None]:
     pages: list[Page | None] = [None] * count
-    for n, status, after, first, text, has_more in rows:
-        page = pages[n - 1] = pages[n - 1] or Page(status)
+    for n, status, after, first, text, has_more, is_beyond_end in rows:
+        page = pages[n - 1] = pages[n - 1] or Page(status, is_beyond_end=is_beyond_end)
         if text is not None:
             time, source, values = json.loads(text)
             at, (activity, run_id, attempt) = datetime.fromisoformat(time), source or (None, None, None)

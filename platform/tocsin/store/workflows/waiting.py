@@ -44,9 +44,9 @@ WHERE NOT EXISTS (
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NULL
     OFFSET 0
 ) OR EXISTS (SELECT FROM shard_moves m WHERE m.partition_id = k.partition_id AND m.moved_to IS NOT NULL)
-OR k.after_item IS NOT NULL AND k.after_item < (
+OR k.after_item IS NOT NULL AND k.after_item <> coalesce((
     SELECT last_line FROM run_logs s WHERE {streams.OF_STREAM} AND ON_DAYS(s.scheduled_at)
-    ORDER BY first_line DESC LIMIT 1)
+    ORDER BY first_line DESC LIMIT 1), 0)
 OR k.answer <> '' AND (EXISTS (
     SELECT FROM workflow_inbox i WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id
       AND i.scheduled_at = k.scheduled_at AND i.kind = 'query' AND i.item = k.answer AND i.answer IS NOT NULL
