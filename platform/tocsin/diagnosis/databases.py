@@ -19,6 +19,7 @@ from tocsin.store.shards import Shard, capacity, snapshots
 from tocsin.store.shards.connections import Connection
 from tocsin.store.triggers import broken
 
+_SAMPLED_DAYS = 4  # at each end of the days that are past the retention
 OLDEST_POSTGRES = 14  # first version that can detach a day's partition without blocking readers
 _MAX_SKEW = timedelta(seconds=2)
 _MAX_CONNECTIONS = 0.9  # share of the allowed connections
@@ -180,11 +181,14 @@ def grants(part: Part) -> Iterator[Finding]:
 def retention(part: Part) -> Iterator[Finding]:
     """Check for days and runs that should have been removed, with one day of tolerance."""
     oldest = days.today(part.conn) - timedelta(days=part.settings.retention_days + 1)
-    old_days = [day for day in days.existing(part.conn) if day < oldest]
-    if expired := [day for day in old_days if kept_runs.is_overdue(part.conn, day, oldest)]:
+    old_days = sorted(day for day in days.existing(part.conn) if day < oldest)
+    # Live workflows can keep hundreds of days. A failing maintenance leaves the newest, since it does them last.
+    sample = {*old_days[:_SAMPLED_DAYS], *old_days[-_SAMPLED_DAYS:]}
+    if expired := [day for day in sample if kept_runs.is_overdue(part.conn, day, oldest)]:
+        count = ("at least " if len(sample) < len(old_days) else "") + counted(len(expired), "day")
         yield finding(
             "days_kept",
-            f"shard {part.shard.name} still has {counted(len(expired), 'day')} past retention, since {min(expired)}",
+            f"shard {part.shard.name} still has {count} past retention, since {min(expired)}",
         )
 
 

@@ -19,6 +19,9 @@ from tests.support.query_plans import generic
 from tests.support.run_states import STATE_COLUMNS, state_values
 from tests.support.shards import own_identity
 from tocsin.clock import now
+from tocsin.config.settings import Settings
+from tocsin.diagnosis import services
+from tocsin.diagnosis.examination import examine
 from tocsin.ids import RunKey
 from tocsin.store import transitions
 from tocsin.store.attempts import leases, reaping
@@ -159,3 +162,14 @@ def test_retention_of_a_day_reads_only_its_neighbours(bench: Bench) -> None:
     day = days.day_of(oldest.scheduled_at)
     assert day not in days.drop_before(bench.conn, day + timedelta(days=1))
     assert min(days.existing(bench.conn)) == day
+
+
+def test_doctor_locks_few_of_the_days_past_the_retention(
+    bench: Bench, database_url: str, rabbitmq_vhost: str
+) -> None:
+    add_runs(bench, "scheduled")
+    live_runs.maintain(bench.conn)
+    settings = Settings(database_url=database_url, broker_url=rabbitmq_vhost)
+    findings = {finding.code: repr(finding) for finding in examine(settings, services.CHECKS)}
+    assert "check_failed" not in findings, findings["check_failed"]
+    assert f"since {min(days.existing(bench.conn))}" in findings["days_kept"]

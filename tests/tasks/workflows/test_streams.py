@@ -214,8 +214,9 @@ def test_open_reader_gets_an_error_when_a_restore_removes_what_it_has_read(
     run = client.start_workflow(streaming.chat)
     reader = run.stream(timeout=PATIENCE)
     assert len(list(islice(reader, 5))) == 5
-    with psycopg.connect(shop.platform.database_url) as conn:
-        conn.execute(f"DELETE FROM {table} WHERE job_id = %s", (parse_run_id(run.run_id).job_id,))
+    shop.platform.database.execute(
+        f"DELETE FROM {table} WHERE job_id = %s", (parse_run_id(run.run_id).job_id,)
+    )
     with pytest.raises(RefusedError) as raised:
         next(reader)
     assert raised.value.code == code

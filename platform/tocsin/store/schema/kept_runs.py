@@ -23,7 +23,6 @@ from psycopg.pq import TransactionStatus
 from tocsin.ids import RunKey
 from tocsin.store.schema.last_runs import of_day as last_runs_of
 from tocsin.store.shards.arrays import key_arguments
-from tocsin.store.shards.connections import session_settings
 from tocsin.store.shards.day_ranges import CHILDREN_SPAN
 
 # Runs that end sooner after their scheduled time are not in the index `runs_late`: days are kept this much longer.
@@ -99,12 +98,11 @@ def _kept_sql(day: date, oldest: date, last_runs: Sequence[RunKey], also: str = 
 def is_overdue(connection: Connection, day: date, oldest: date) -> bool:
     """Return whether the day should have been dropped, or has runs that should have been removed."""
     kept = _kept_sql(day, oldest, last_runs_of(connection, day))
-    with session_settings(connection):
-        ((overdue,),) = connection.execute(
-            f"WITH kept AS MATERIALIZED ({kept})"
-            f" SELECT NOT EXISTS (SELECT FROM kept) OR EXISTS (SELECT FROM runs_{day:%Y%m%d} x"
-            f" WHERE NOT EXISTS (SELECT FROM kept k WHERE {_SAME_RUN}))"
-        ).fetchall()
+    ((overdue,),) = connection.execute(
+        f"WITH kept AS MATERIALIZED ({kept})"
+        f" SELECT NOT EXISTS (SELECT FROM kept) OR EXISTS (SELECT FROM runs_{day:%Y%m%d} x"
+        f" WHERE NOT EXISTS (SELECT FROM kept k WHERE {_SAME_RUN}))"
+    ).fetchall()
     return bool(overdue)
 
 

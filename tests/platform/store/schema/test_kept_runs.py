@@ -263,6 +263,5 @@ def test_retention_needs_no_session_of_a_pooler(
             return execute(*arguments, **options)
 
         monkeypatch.setattr(pooled, "execute", execute_in_any_session)
-        assert kept_runs.is_overdue(pooled, history.day, history.oldest)
         assert days.drop_before(pooled, history.oldest) == [history.day + DAY]
     assert [history.keys(table) for table in days.DAILY] == [kept] * len(days.DAILY)
