@@ -93,20 +93,20 @@ def test_fired_triggers_are_not_read_again_before_the_vacuum(bench: Bench) -> No
     assert last["Shared Hit Blocks"] < 0.7 * first["Shared Hit Blocks"]
 
 
-@pytest.mark.parametrize("jobs", [1, 40])
+@pytest.mark.parametrize("jobs", [1, DUE])
 def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench, jobs: int) -> None:
     """A backfill has many runs of one job in a day, for which there are no statistics yet."""
     at = bench.now() - timedelta(seconds=DUE)
-    job, *_ = [bench.job() for _ in range(jobs)]
+    job = min(bench.job() for _ in range(jobs))
     bench.conn.execute(
         "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind)"
         " SELECT partition_id, job_id, %s + n * interval '1 second', 'scheduled', 'backfill', 0, 1, tier, task_kind"
         " FROM jobs, generate_series(1, %s) AS n",
-        (at, DUE),
+        (at, DUE // jobs),
     )
     bench.conn.execute(
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)"
-        " SELECT partition_id, scheduled_at, job_id, scheduled_at, 'run', 1, 1 FROM runs ORDER BY scheduled_at LIMIT 50"
+        " SELECT partition_id, scheduled_at, job_id, scheduled_at, 'run', 1, 1 FROM runs ORDER BY scheduled_at, job_id LIMIT 50"
     )
     bench.conn.execute(NODE_SESSION)
     arguments = {
