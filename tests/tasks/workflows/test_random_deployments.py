@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from typing import Any
 
+import httpx
 import pytest
 
 from tests.support import previous
@@ -74,7 +75,7 @@ class Driver:
                 return run if run and self._get(f"{run}/answers/{name}").get("result") == name else None
             case "workflow":
                 sender = self._post("", workflow=f"{MODULE}.sender", args=[self.tag, name])["runId"]
-                run = self._client.get(f"/workflows/{self.tag}").json()["runId"]
+                run = self._read(self.tag).raise_for_status().json()["runId"]
                 # A sender that dies after the signal may be refused when it repeats it.
                 self.accepted[name] = "perhaps"
                 return run if self._result(sender) else None
@@ -87,10 +88,14 @@ class Driver:
         assert response.is_success or response.json()["code"] == "workflow_ended", response.text
         return dict(response.json())
 
+    def _read(self, path: str) -> httpx.Response:
+        while (response := self._client.get(f"/workflows/{path}")).status_code == 503:
+            pass
+        return response
+
     def _get(self, path: str) -> dict[str, Any]:
         for _ in range(int(PATIENCE / 20)):
-            while (response := self._client.get(f"/workflows/{path}?waitSec=20")).status_code == 503:
-                pass
+            response = self._read(f"{path}?waitSec=20")
             if (body := response.json()).get("come") or body.get("finishedAt") or "code" in body:
                 return dict(body)
         raise AssertionError(f"{path} has not ended: {body}")
