@@ -146,14 +146,19 @@ def _waits(url: str) -> bool:
 
 
 def _wait_quiet(cluster: Cluster, seconds: float) -> int:
-    """Wait until no trigger is due and no run is active; return the number of triggers still overdue."""
+    """Wait until no trigger is due and no run is active; return the number of triggers still overdue.
+
+    The wait ends after `seconds` without progress: a job with an overlap policy catches up one run at a time.
+    """
     deadline = time.monotonic() + seconds
-    overdue = 0
+    overdue, fewest_runs = 0, float("inf")
     while time.monotonic() < deadline:
         counts = [pending(database.url) for database in cluster.databases]
         overdue = sum(triggers for triggers, _ in counts)
         if not any(runs or triggers for triggers, runs in counts):
             return 0
+        if (live_runs := sum(runs for _, runs in counts)) < fewest_runs:
+            fewest_runs, deadline = live_runs, time.monotonic() + seconds
         time.sleep(0.5)
     return overdue
 
