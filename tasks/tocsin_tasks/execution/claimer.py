@@ -36,6 +36,7 @@ from tocsin_tasks.messages.strategy import Delivery
 logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims
 BACKLOG = 100  # messages
+STARTS_PER_ITERATION = 32  # of the event loop
 
 
 class Claimer:
@@ -48,6 +49,8 @@ class Claimer:
         self._lease_seconds = group.settings.run_lease
         self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
         self._waiting: deque[Delivery] = deque()
+        self._in_claim = 0
+        self._unstarted: deque[Attempt] = deque()
         self._arrived = asyncio.Event()
         self._claiming: asyncio.Task[None] | None = None
         self._throttle = Throttle(CLAIM_SECONDS)
@@ -79,7 +82,11 @@ class Claimer:
                     continue
                 # Shielded: a committed claim must start its attempt even if this loop is cancelled.
                 self._claiming = asyncio.create_task(self._claim(batch))
-                await asyncio.shield(self._claiming)
+                self._in_claim = len(batch)
+                try:
+                    await asyncio.shield(self._claiming)
+                finally:
+                    self._in_claim = 0
 
     async def _wait_for_move(self) -> None:
         """Wait briefly when all messages belong to partitions that are being moved."""
@@ -106,8 +113,8 @@ class Claimer:
         return clock.monotonic() - self._waiting[0].arrived if self._waiting else 0.0
 
     def has_backlog(self) -> bool:
-        """Return whether so many messages wait that their starts are more urgent than results."""
-        return len(self._waiting) >= BACKLOG
+        """Return whether so many runs wait that their starts are more urgent than results."""
+        return len(self._waiting) + self._in_claim + len(self._unstarted) >= BACKLOG
 
     def give_back(self, older_than: float = 0.0) -> None:
         """Return messages that have waited for `older_than` seconds to the broker."""
@@ -163,13 +170,15 @@ class Claimer:
             if delivery not in moved:
                 self._acks.settle(delivery.message, Verdict.ACK)
         self._attempts.release(len(deliveries) - len(claimed_runs))
-        for key, claimed in claimed_runs.items():
-            self._start(claimed, sent, batch[key])
+        is_starting = bool(self._unstarted)
+        self._unstarted += [self._add_attempt(run, sent, batch[key]) for key, run in claimed_runs.items()]
+        if not is_starting:
+            self._start_attempts()
         if moved:
             await self._put_back(moved)
 
-    def _start(self, claimed: Claimed, sent: float, delivery: Delivery) -> None:
-        """Start a claimed attempt.
+    def _add_attempt(self, claimed: Claimed, sent: float, delivery: Delivery) -> Attempt:
+        """Add a claimed attempt to those in progress.
 
         `sent` is earlier than the database's time of the claim, so this worker stops before others take over.
         """
@@ -185,7 +194,19 @@ class Claimer:
         )
         self._attempts.add(attempt)
         self._observer.started(attempt, delivery.queue)
-        attempt.task = asyncio.create_task(self._run(attempt))
+        return attempt
+
+    def _start_attempts(self) -> None:
+        """Start a few attempts now, and the others in the next iterations of the event loop.
+
+        In between, the next claim is sent, so that the database works on it meanwhile, and calls that end leave their
+        connections to later ones.
+        """
+        for _ in range(min(len(self._unstarted), STARTS_PER_ITERATION)):
+            attempt = self._unstarted.popleft()
+            attempt.task = asyncio.create_task(self._run(attempt))
+        if self._unstarted:
+            asyncio.get_running_loop().call_soon(self._start_attempts)
 
     async def _run(self, attempt: Attempt) -> None:
         await self._dispatcher.execute(attempt, self._store)

@@ -16,7 +16,7 @@ from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution import finisher
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
-from tocsin_tasks.execution.claimer import BACKLOG
+from tocsin_tasks.execution.claimer import BACKLOG, STARTS_PER_ITERATION
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
     Outcome,
@@ -102,6 +102,40 @@ async def test_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots(
     assert attempts.free == 2
     claiming.cancel()
     finishing.cancel()
+
+
+@on_a_loop
+async def test_next_batch_is_claimed_while_the_previous_one_starts() -> None:
+    size = 10 * STARTS_PER_ITERATION
+    scene, claimed_at_start = Scene(slots=2 * size, claim_batch=size), {}
+
+    def record(attempt: Attempt) -> Outcome:
+        claimed_at_start[attempt.key] = scene.observer.counters.claimed
+        return Succeeded()
+
+    scene.runner.script = record
+    async with scene.working():
+        await scene.ended(*(runs := scene.queue(2 * size)))
+    assert list(claimed_at_start) == [run.key for run in runs]
+    assert (claimed_at_start[runs[0].key], claimed_at_start[runs[size - 1].key]) == (size, 2 * size)
+
+
+@pytest.mark.parametrize(
+    ("stop", "endings"),
+    [(Stop.CANCELLED, [Ending.CANCELLED]), (Stop.DRAIN, [Ending.RESUME]), (Stop.LOST, [])],
+)
+@on_a_loop
+async def test_attempt_that_is_stopped_before_its_start_is_not_executed(
+    stop: Stop, endings: list[Ending]
+) -> None:
+    async with Scene(slots=200).working() as scene:
+        *others, last = scene.queue(200)
+        await scene.until(lambda: scene.group.attempts.get(last.key))
+        assert scene.path.claimer.has_backlog()
+        attempt = scene.group.attempts.get(last.key)
+        attempt.stop(stop)
+        await scene.ended(*others)
+    assert (attempt.called_at, [result.ending for result in last.results]) == (None, endings)
 
 
 async def _end_one_during_a_backlog(scene: Scene, outcome: Outcome) -> tuple[Run, list[Run], asyncio.Event]:
