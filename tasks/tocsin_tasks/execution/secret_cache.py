@@ -61,11 +61,13 @@ class SecretCache:
 
     async def of(self, claimed: Claimed, deadline: float) -> Secrets:
         """Return the secrets in the attempt's task; `deadline` is on the monotonic clock. Raises SecretsError."""
-        if not mentions(claimed.task_text or claimed.task) and not claimed.sent_secrets:
+        if claimed.task_text and not mentions(claimed.task_text) and not claimed.sent_secrets:
             return NO_SECRETS
         if not claimed.task.keys().isdisjoint(_WITHOUT_SECRETS):
             return NO_SECRETS
         names = secret_names(claimed.task)
+        if not names and not claimed.sent_secrets:
+            return NO_SECRETS
         try:
             task_secrets = await self._get((claimed.namespace, names), deadline)
             if not claimed.sent_secrets:
