@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
 MAX_WAITING_RUNS = 200  # waiting runs read per limit and shard in one round
+MAX_GRANTED_RUNS = 1000  # the same for a limit with more free permits than that
 
 
 class PermitGranter(PeriodicService):
@@ -105,6 +106,7 @@ class PermitGranter(PeriodicService):
         has_several = len(self._reachable) > 1
         times = {shard: self._run_in(shard, queue.now) if has_several else None for shard in self._reachable}
         first_runs, had_ended_run = self._heads(times, limit_keys, 1)
+        free = {run.limit_key: run.most - live[run.limit_key] for run in first_runs if run.most is not None}
         with_room = {
             run.limit_key
             for run in first_runs
@@ -112,8 +114,13 @@ class PermitGranter(PeriodicService):
         }
         # A run that has ended hides the next one of its shard.
         longer = with_room | had_ended_run
-        further_runs, _ = self._heads(times, longer, MAX_WAITING_RUNS) if longer else ([], set())
-        return [run for run in first_runs if run.limit_key not in longer] + further_runs
+        keys_by_count: dict[int, set[str]] = defaultdict(set)
+        for limit_key in longer:
+            keys_by_count[min(max(free.get(limit_key, 0), MAX_WAITING_RUNS), MAX_GRANTED_RUNS)].add(limit_key)
+        waiting = [run for run in first_runs if run.limit_key not in longer]
+        for count, keys in keys_by_count.items():
+            waiting += self._heads(times, keys, count)[0]
+        return waiting
 
     def _heads(
         self, times: dict[Shard, datetime | None], limit_keys: set[str], count: int

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from beatshard.services.permits import PermitGranter
+from beatshard.services.permits import MAX_WAITING_RUNS, PermitGranter
 from tests.platform.store.calls import as_api
 from tests.support.api import Api
 from tests.support.notified_team import FakeLoop
@@ -45,6 +45,14 @@ def test_runs_of_an_old_workflow_wait_behind_earlier_starts(
     order = [earlier, *requested, world.start("later", concurrency=limit)]
     assert _ahead(world, order) == [0, 1, 2, 3]
     assert _grant(world, settings) == set(order[:permits])
+
+
+@pytest.mark.slow
+def test_one_round_fills_a_large_limit(api: Api, settings: Settings) -> None:
+    world, permits = Workflows(api), MAX_WAITING_RUNS + 30
+    definition = activity(gate="db", concurrency={"key": "db", "max": permits})
+    requested = world.request(world.start("parent"), *[definition] * (permits + 5))
+    assert _grant(world, settings) == set(requested[:permits])
 
 
 def test_redriven_workflow_waits_behind_earlier_starts(api: Api, settings: Settings) -> None:
