@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import partial
+from typing import Any
 
 import psycopg
 
@@ -37,6 +38,7 @@ class Retention(PeriodicService):
         self._settings = settings
         self._done_at: dict[str, float] = {}  # by item
         self._owners_checked = False
+        self._purge_connection: psycopg.Connection[Any] | None = None
 
     def run_round(self) -> None:
         """Check the database roles in the first round, and maintain the shards that are due in later ones."""
@@ -61,6 +63,13 @@ class Retention(PeriodicService):
         for item, step in steps.items():
             if clock.monotonic() - self._done_at.get(item, float("-inf")) >= unless_within:
                 self.attempt(item, self._do, item, step, shard)
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection that the purges of a shard share."""
+        conn, self._purge_connection = self._purge_connection, None
+        if conn is not None:
+            conn.close()
 
     def _do(self, item: str, step: Callable[[Shard], None], shard: Shard) -> None:
         step(shard)
@@ -121,19 +130,18 @@ class Retention(PeriodicService):
     def _purge(self, name: str, shard: Shard) -> None:
         settings = self._settings
         upstream = self._upstream_names() if name == "one_off_jobs" else ()
-        with connect(shard.url, session=old_rows.SESSION) as conn:
-            cutoffs = old_rows.cutoffs(
-                conn,
-                retention_days=settings.retention_days,
-                audit_days=settings.audit_days,
-                upstream=upstream,
-            )
-            for _ in old_rows.purge(conn, old_rows.RULES[name], cutoffs):
-                self.note_progress()
-                if self._stopping.is_set():
-                    return
+        # Shared, because a new connection costs PostgreSQL more than most purges.
+        conn = self._purge_connection = self._purge_connection or connect(shard.url, session=old_rows.SESSION)
+        cutoffs = old_rows.cutoffs(
+            conn, retention_days=settings.retention_days, audit_days=settings.audit_days, upstream=upstream
+        )
+        for _ in old_rows.purge(conn, old_rows.RULES[name], cutoffs):
+            self.note_progress()
+            if self._stopping.is_set():
+                return
 
     def _upstream_names(self) -> set[str]:
+        self.close()  # maintenance has one connection at a time
         names: set[str] = set()
         empty_spares = {loop.shard for loop in self._loops if loop.shard.is_spare and loop.is_empty_spare}
         for shard in set(self._settings.shards.shards) - empty_spares:
