@@ -248,12 +248,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
     ]
     own, peer = (max(_modes(values, system, "1-step, rate")) for system in ("tocsin", "DBOS"))
-    ratio = own / peer
-    compared = (
-        f"{ratio:.1f} times as many a second as"
-        if ratio >= 1
-        else f"{1 / ratio:.1f} times fewer a second than"
-    )
+    compared = f"{own / peer:.2f} times as many a second as"
     large, size = (
         value("plain, large burst, jobs"),
         {row["figure"]: row for row in results["size"]["figures"]},
