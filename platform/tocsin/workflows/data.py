@@ -10,7 +10,6 @@ the history, and the first execution gets the same values as each replay.
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,13 +17,13 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any
 
-from pydantic import BaseModel, PydanticUserError, TypeAdapter, ValidationError
+from pydantic import PydanticUserError, TypeAdapter, ValidationError
 
 from tocsin.workflows import round_trip
 from tocsin.workflows.declared import MAX_CACHED, Declared, declared_by, shape_of
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.plain_json import field_values, is_simple, objects_in, sort_key, to_lossy_json
 from tocsin.workflows.plain_json import fresh as fresh
-from tocsin.workflows.plain_json import is_simple, sort_key
 from tocsin.workflows.plain_json import quoted as quoted
 from tocsin.workflows.plain_json import to_json as to_json
 from tocsin.workflows.rules import chapter_rules
@@ -91,7 +90,7 @@ def _write(signature: Signature, name: str, value: Any, is_public: bool) -> Any:
     annotation = signature.types.get(name, Any)
     if annotation is Any:
         plain = to_json(value)
-        if name in signature.unresolved and not is_public and not all(map(_is_json, _objects(value))):
+        if name in signature.unresolved and not is_public and not all(map(_is_json, objects_in(value))):
             raise NotJsonError(
                 f"{place} would arrive as plain JSON, because its annotation cannot be resolved "
                 f"({signature.unresolved[name]}): {UNRESOLVED_FIX}"
@@ -116,7 +115,7 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
         return round_trip.difference(value, _validated(declared, fresh(form)), declared, is_public)
 
     try:
-        plain = to_json(value, None if is_public else round_trip.unset_fields(value, declared))
+        plain = to_lossy_json(value, None if is_public else round_trip.unset_fields(value, declared))
         change = change_by(plain)
     except ValueError:
         if shape_of(declared, type(value)) is None:  # has no other form, and an iterator is used up
@@ -144,34 +143,12 @@ def _is_json(value: Any) -> bool:
 
 def _refuse_secrets(value: Any, place: str) -> None:
     """Raise NotJsonError for a `SecretStr` or a similar value, whose JSON is a row of asterisks."""
-    for part in _objects(value):
+    for part in objects_in(value):
         if isinstance(part, round_trip.SECRETS):
             raise NotJsonError(
                 f"{place} contains a {type(part).__name__}, which would arrive as asterisks: read the secret in the "
                 "activity, or pass get_secret_value() and set TOCSIN_WORKFLOW_CODEC"
             )
-
-
-def _objects(value: Any) -> Iterator[Any]:
-    """Yield a value and all values in it, except for the members of sets."""
-    stack = [value]
-    while stack:
-        yield (value := stack.pop())
-        if isinstance(value, dict):
-            stack += reversed(value.values())
-        elif isinstance(value, list | tuple):
-            stack += reversed(value)
-        elif type(value) not in round_trip.ATOMS:
-            stack += reversed(_fields(value) or ())
-
-
-def _fields(value: Any) -> list[Any] | None:
-    """Return the values of the fields of a dataclass or a model; None for other objects."""
-    if isinstance(value, BaseModel):
-        return list(vars(value).values())
-    if dataclasses.is_dataclass(value):
-        return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
-    return None
 
 
 # Chapters without `checks_round_trip`. Their code may have caught these errors, so the texts must stay the same.
@@ -194,8 +171,10 @@ def _refuse_changed_class(value: Any, read: Callable[[Any], Any], place: str) ->
         restored = read(to_json(value))
     except ValueError:  # reported where the value is read
         return
-    for sent, received in zip(_objects(value), _objects(restored), strict=False):
-        if _fields(sent) is None or _fields(received) is None:
+    for sent, received in zip(
+        objects_in(value, repeats=True), objects_in(restored, repeats=True), strict=False
+    ):
+        if field_values(sent) is None or field_values(received) is None:
             if isinstance(sent, dict) != isinstance(received, dict):
                 return  # converted on purpose; the rest cannot be compared
         elif not isinstance(sent, type(received)):
@@ -306,7 +285,7 @@ def computes_defaults(function: Callable[..., Any]) -> bool:
 @lru_cache(MAX_CACHED)
 def _schema_parts(declared: Declared) -> list[dict[str, Any]]:
     """Return the pydantic schema of a type, and all schemas in it."""
-    return [part for part in _objects(declared.adapter.core_schema) if isinstance(part, dict)]
+    return [part for part in objects_in(declared.adapter.core_schema) if isinstance(part, dict)]
 
 
 class _Ordered:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
 import msgspec
+from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
 
 from tocsin.config.variables import read_variable
@@ -16,9 +18,23 @@ from tocsin.workflows.rules import chapter_rules
 
 # Receives the values that the code of a workflow encodes; see `added_fields`.
 observer: ContextVar[Callable[[Any], None] | None] = ContextVar("tocsin_encoded", default=None)
+_SCALARS = frozenset({str, int, float, bool, type(None)})
 
 
-def to_json(value: Any, exclude: Any = None) -> Any:
+def to_json(value: Any) -> Any:
+    """Return what `to_lossy_json` does, but also raise NotJsonError if a dict would lose an item."""
+    if is_simple(value):
+        return value
+    plain = to_lossy_json(value)
+    if chapter_rules.get().refuses_colliding_keys and any(map(_has_colliding_keys, objects_in(value))):
+        raise NotJsonError(
+            f"{quoted(value)} is not valid JSON: two keys of a dict have the same text, such as 1 and '1'; "
+            "use keys of one type"
+        )
+    return plain
+
+
+def to_lossy_json(value: Any, exclude: Any = None) -> Any:
     """Return a value as plain JSON that shares no objects with it, without the parts in pydantic's `exclude`.
 
     Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
@@ -65,18 +81,43 @@ def sort_key(value: Any) -> str:
 
 
 def _sorted(value: Any) -> Any:
-    """Return the value with its sets converted to sorted lists. Raises ValueError if a dict would lose an item."""
+    """Return the value with its sets converted to sorted lists."""
     if isinstance(value, set | frozenset):
         return sorted(map(_sorted, value), key=sort_key)
-    if isinstance(value, dict) and _has_colliding_keys(value) and chapter_rules.get().refuses_colliding_keys:
-        raise ValueError("two keys of a dict have the same text, such as 1 and '1'; use keys of one type")
     if type(value) is dict:
         return {key: _sorted(part) for key, part in value.items()}
     return [_sorted(part) for part in value] if type(value) in (list, tuple) else value
 
 
-def _has_colliding_keys(value: dict[Any, Any]) -> bool:
-    return len(set(map(type, value))) > 1 and len(to_jsonable_python(dict.fromkeys(value))) < len(value)
+def _has_colliding_keys(value: Any) -> bool:
+    is_mixed = isinstance(value, dict) and len(set(map(type, value))) > 1
+    return is_mixed and len(to_jsonable_python(dict.fromkeys(value), fallback=repr)) < len(value)
+
+
+def objects_in(value: Any, *, repeats: bool = False) -> Iterator[Any]:
+    """Yield a value and all values in it, except for the members of sets.
+
+    Without `repeats`, each record is entered once, because a field that JSON omits may refer to its parent.
+    """
+    stack, entered = [value], set()
+    while stack:
+        yield (value := stack.pop())
+        if isinstance(value, dict):
+            stack += reversed(value.values())
+        elif isinstance(value, list | tuple):
+            stack += reversed(value)
+        elif type(value) not in _SCALARS and (repeats or id(value) not in entered):
+            entered.add(id(value))
+            stack += reversed(field_values(value) or ())
+
+
+def field_values(value: Any) -> list[Any] | None:
+    """Return the values of the fields of a dataclass or a model; None for other objects."""
+    if isinstance(value, BaseModel):
+        return list(vars(value).values())
+    if dataclasses.is_dataclass(value):
+        return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
+    return None
 
 
 def json_size(value: Any) -> int:

@@ -30,7 +30,7 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.plain_json import quoted, sort_key, to_json
+from tocsin.workflows.plain_json import quoted, sort_key, to_json, to_lossy_json
 from tocsin.workflows.rules import chapter_rules
 
 CLASS, VALUE = "tocsin/class", "tocsin/value"
@@ -217,7 +217,7 @@ def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]
     }
     if is_public:
         with suppress(NotJsonError):
-            if isinstance(plain := to_json(record), dict) and plain != fields:
+            if isinstance(plain := to_lossy_json(record), dict) and plain != fields:
                 return {**plain, CLASS: shape.cls.__name__, VALUE: fields}
     return {CLASS: shape.cls.__name__, **fields}
 

@@ -17,7 +17,7 @@ class Rules:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        since_2, since_3, since_4 = number >= 2, number >= 3, number >= 4
+        since_2, since_3, since_4, since_5 = number >= 2, number >= 3, number >= 4, number >= 5
 
         self.compares_values = since_2  # a replay compares only kind, number and name of a decision
         self.records_defaults = since_2  # a replay computes the defaults of arguments again
@@ -42,9 +42,7 @@ class Rules:
         self.holds_messages_in_cleanup = since_4  # a chapter receives messages after `continue_as_new`
         self.accepts_narrowed_values = since_4  # a value that its validator narrows to a subclass is refused
 
-        self.refuses_colliding_keys = (
-            number >= 5
-        )  # of the keys 1 and "1" in plain JSON, only the last arrives
+        self.refuses_colliding_keys = since_5  # of the keys 1 and "1" in plain JSON, only the last arrives
 
 
 _numbered = cache(Rules)

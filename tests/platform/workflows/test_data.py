@@ -316,6 +316,30 @@ def test_keys_with_the_same_text_lose_no_item() -> None:
         assert stored(Any, value) == {"1": "b"}
 
 
+@dataclass
+class Tally:
+    counts: dict[int | str, str]
+
+
+class Report(BaseModel):
+    tally: Tally
+    parent: Any = Field(None, exclude=True)
+
+
+def test_keys_with_the_same_text_lose_no_item_inside_a_record() -> None:
+    tally = Tally({1: "a", "1": "b"})
+    for value in (tally, Report(tally=tally), defaultdict(list, rows=[tally.counts])):
+        with pytest.raises(NotJsonError, match="two keys of a dict"):
+            data.to_json(value)
+    assert read(Tally, stored(Tally, tally)) == tally
+
+
+def test_excluded_field_may_refer_to_its_own_record() -> None:
+    report = Report(tally=Tally({1: "a", "2": "b"}))
+    report.parent = report
+    assert stored(Any, report) == {"tally": {"counts": {"1": "a", "2": "b"}}}
+
+
 def test_chapters_of_earlier_releases_write_and_read_as_before() -> None:
     with rules(2):
         for value in (CardPayment(5, "visa"), Invoice(cents=250), Hidden(cents=250), Patch(), BERLIN):
