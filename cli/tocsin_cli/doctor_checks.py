@@ -17,6 +17,7 @@ from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, counted, finding
 from tocsin.errors import TocsinError
 from tocsin.store.schema import days
+from tocsin.store.shards import partition_locations
 from tocsin.store.shards.connections import PooledError, connect_direct
 from tocsin_cli.partition_owners import State, partition_owners
 from tocsin_cli.views.tables import spans
@@ -28,7 +29,6 @@ SELECT DISTINCT owner FROM partitions
 WHERE partition_id = ANY(%s) AND owner <> ALL(%s) AND taken_at > clock_timestamp() - interval '1 minute'
 """
 # Both tables have 1,024 rows at most.
-_KNOWN = "SELECT partition_id FROM partitions UNION SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL"
 _PRESENT = """
 SELECT partition_id FROM partitions EXCEPT SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL
 """
@@ -103,10 +103,7 @@ def moved_partitions(cluster: Cluster) -> Iterator[Finding]:
             f"partitions {spans(shards.lost)} were moved to a database that these settings lack",
         )
     for shard, conn in cluster.databases.items():
-        absent = (
-            shards.partitions_of(shard) - shards.lost - {partition for (partition,) in conn.execute(_KNOWN)}
-        )
-        if lost := [partition for partition in absent if shards.generation_of(partition)]:
+        if lost := partition_locations.missing(conn, shards, shard):
             detail = (
                 f"partitions {spans(lost)} were moved to shard {shard.name}, which lacks their jobs and runs"
             )

@@ -32,8 +32,7 @@ def list_shards(output: ResultOutput = None) -> int:
     rows = []
     for shard in shards.shards:
         partitions = shards.partitions_of(shard)
-        moving = sorted(p for p in partitions if shards.moving(p))
-        state = "unreachable" if shard in unreachable else f"moving {spans(moving)}" if moving else "ok"
+        state = "unreachable" if shard in unreachable else _state(shards, shard)
         rows.append({"shard": shard.name, "partitions": spans(partitions), "state": state})
         if output is None:
             print(f"{shard.name}\t{spans(partitions) or '-'}\t{state}")
@@ -41,6 +40,16 @@ def list_shards(output: ResultOutput = None) -> int:
     for shard, reason in unreachable.items():
         note(f"{shard.name}: {reason}")
     return ExitCode.NO if unreachable else ExitCode.OK
+
+
+def _state(shards: ShardMap, shard: Shard) -> str:
+    from tocsin.store.shards import partition_locations
+    from tocsin.store.shards.transactions import driver, run
+
+    if lost := run(shard, lambda conn: partition_locations.missing(driver(conn), shards, shard)):
+        return f"lost {spans(lost)}"
+    moving = [partition for partition in shards.partitions_of(shard) if shards.moving(partition)]
+    return f"moving {spans(moving)}" if moving else "ok"
 
 
 @app.command("move")
@@ -129,9 +138,8 @@ def _refresh(shards: ShardMap) -> dict[Shard, str]:
     from tocsin.store.shards.transactions import refresh
 
     unreachable = {}
-    for _ in range(
-        2
-    ):  # twice, since a shard's partitions can depend on the report of a shard that is queried after it
+    # Twice, since a shard's partitions can depend on the report of a shard that is queried after it.
+    for _ in range(2):
         for shard in shards.shards:
             if shard not in unreachable:
                 try:

@@ -32,6 +32,9 @@ WHERE m.generation < excluded.generation
 # Index: shard_moves_pkey. Returns those of the partitions that are now in another shard.
 AWAY = "SELECT partition_id FROM shard_moves WHERE partition_id = ANY(%s) AND moved_to IS NOT NULL"
 
+# Both tables have 1,024 rows at most.
+_KNOWN = "SELECT partition_id FROM partitions UNION SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL"
+
 
 class PartitionMovedError(ShardUnavailableError):
     """Shard that no longer has the partition, or is about to lose it: read its location and try again."""
@@ -59,6 +62,12 @@ def learn(conn: psycopg.Connection[Any], shards: ShardMap, shard: Shard) -> None
     if arrived:
         conn.execute(OPEN, opening(arrived))
         shards.learn(shard, report_of(conn.execute(READ).fetchall()))
+
+
+def missing(conn: psycopg.Connection[Any], shards: ShardMap, shard: Shard) -> list[int]:
+    """Return the partitions that were moved to a shard which lacks them, because it was restored."""
+    absent = shards.partitions_of(shard) - shards.lost - {partition for (partition,) in conn.execute(_KNOWN)}
+    return [partition for partition in absent if shards.generation_of(partition)]
 
 
 def opening(arrived: Mapping[int, int]) -> tuple[list[int], list[int]]:
