@@ -11,14 +11,13 @@ import logging
 from collections.abc import Sequence
 from datetime import timedelta
 
-import psycopg
-
 from beatshard import metrics
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.store.service_levels import checks
+from tocsin.store.shards.faults import Fault, classify
 
 log = logging.getLogger(__name__)
 CHECKING = 5.0  # seconds for the checks of one shard in a round
@@ -55,9 +54,10 @@ class ServiceLevels(PeriodicService):
             epochs = {partition: owned[partition] for partition in due}
             try:
                 new_breaches += self._judge(loop, epochs)
-            except psycopg.OperationalError:
-                raise
-            except Exception:  # one job must not stop the checks of all others
+            except Exception as error:
+                if classify(error) not in (None, Fault.MOVED):
+                    raise
+                # One job must not stop the checks of all others.
                 for partition, epoch in epochs.items():
                     new_breaches += (
                         self.attempt(f"partition {partition}", self._judge, loop, {partition: epoch}) or 0
