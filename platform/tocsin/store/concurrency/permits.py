@@ -31,7 +31,7 @@ def home_of(namespace: str) -> int:
 
 def held(conn: Connection, namespace: str) -> list[Permit]:
     """Return the permits of runs that had not ended at the last check."""
-    rows = conn.execute(sql.PERMITS, (home_of(namespace), f"{namespace}/"))
+    rows = conn.execute(sql.PERMITS, (home_of(namespace), f"{namespace}/")).fetchall()
     return [
         Permit(limit_key=limit_key, key=RunKey(job, to_micros(at)), granted_at=since)
         for limit_key, job, at, since in rows

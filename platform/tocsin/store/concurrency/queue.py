@@ -79,7 +79,7 @@ def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datet
     result = Heads(waiting=[], gone=[], shortened=set())
     for limit_key, job, at, most, per_minute, waits, created_at, requested_at in conn.execute(
         sql.HEADS, (list(limits), limit)
-    ):
+    ).fetchall():
         key = RunKey(job, to_micros(at))
         if not waits:
             result.gone.append(key)
@@ -95,7 +95,7 @@ def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datet
 
 def states(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, HolderState]:
     """Return the states of runs that have a permit."""
-    rows = conn.execute(sql.STATES, tuple(arguments(runs).values()))
+    rows = conn.execute(sql.STATES, tuple(arguments(runs).values())).fetchall()
     return {RunKey(job, to_micros(at)): HolderState(*state) for job, at, *state in rows}
 
 
