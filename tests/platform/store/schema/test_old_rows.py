@@ -73,6 +73,21 @@ def store(database_url: str) -> Iterator[Store]:
 
 
 @pytest.mark.slow
+def test_purges_share_connections_and_only_one_is_open(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    connections = []
+
+    def counted(*args: Any, **kwargs: Any) -> Any:
+        assert all(conn.closed for conn in connections)
+        connections.append(connect(*args, **kwargs))
+        return connections[-1]
+
+    monkeypatch.setattr("beatshard.services.retention.connect", counted)
+    store.maintain()
+    assert len(connections) < len(old_rows.RULES) / 2
+    assert all(conn.closed for conn in connections)
+
+
+@pytest.mark.slow
 def test_expired_keys_are_deleted_in_one_round_except_in_a_moving_partition(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
