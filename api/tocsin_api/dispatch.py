@@ -59,9 +59,8 @@ KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so t
 ANONYMOUS = Principal(name="nobody", namespace="default", role=Role.VIEWER)
 SLASH = "%2F"  # slash within a path parameter, such as a child workflow's ID; decoded only after routing
 LIMITS = "tocsin.limits"  # key of the request's scope that holds extra response headers
-_PERMANENT_CODES = frozenset(
-    {"unauthenticated", "forbidden", "not_found", "gone", "bad_cursor"}
-)  # end a stream
+# Problems that end a stream.
+_PERMANENT_CODES = frozenset({"unauthenticated", "forbidden", "not_found", "gone", "bad_cursor"})
 _PREFIX = re.compile(r"(/[\w.~-]+)+", re.ASCII)
 _active_requests: Counter[str] = Counter()  # by Authorization header; used only by the event loop
 Endpoint = Callable[[Request], Awaitable[Response]]

@@ -29,11 +29,12 @@ TABS: dict[str, tuple[str, tuple[str, str]]] = {  # label and filter of each tab
     "succeeded": ("Succeeded", ("status", "succeeded")),
     "ended": ("Skipped or cancelled", ("status", "skipped,cancelled")),
 }
+# Tabs that list runs of any age, unless the URL has a period.
 _TIMELESS_TABS = (
     "unresolved",
     "running",
     "waiting",
-)  # they list runs however old, unless the URL has a period
+)
 SPANS = {
     "1h": ("Last hour", timedelta(hours=1)),
     "": ("Last day", timedelta(days=1)),

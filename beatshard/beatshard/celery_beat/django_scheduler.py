@@ -65,10 +65,11 @@ class DjangoScheduler(Scheduler):
 
     def _check_databases(self) -> None:
         for shard in self._settings.shards.shards:
+            # The base class reports errors.
             with (
                 suppress(SQLAlchemyError),
                 engine_for(shard.url).connect() as conn,
-            ):  # the base class reports errors
+            ):
                 if conn.execute(_DJANGOS).scalar():
                     raise BeatError(
                         "TOCSIN_DATABASE_URL is the database of a Django project; "

@@ -107,9 +107,8 @@ def document(name: str, entry: Mapping[str, Any], *, app: str, zone: str, now: d
     task = entry.get("task")
     if not isinstance(task, str):
         raise EntryError(name, "the entry has no task", "set `task` to the task's name")
-    if (
-        entry.get("enabled", True) is not True
-    ):  # not a key of celery beat, but of schedulers that store entries
+    # Not a key of celery beat, but of schedulers that store entries.
+    if entry.get("enabled", True) is not True:
         raise EntryError(
             name,
             "the entry is not enabled",

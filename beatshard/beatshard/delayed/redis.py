@@ -44,9 +44,8 @@ class RedisBroker(Broker):
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
         channel = self._channel = connection.channel()
-        self._redis = Redis(
-            connection_pool=channel.pool
-        )  # without kombu's prefix, which scripts would not get
+        # Without kombu's prefix, which scripts would not get.
+        self._redis = Redis(connection_pool=channel.pool)
         self._producer = connection.Producer(channel, auto_declare=False)
         self._prefix: str = channel.global_keyprefix
         self._default_layout = {"sep": type(channel).sep, "priority_steps": type(channel).priority_steps}

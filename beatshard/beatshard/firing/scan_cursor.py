@@ -15,9 +15,8 @@ from tocsin.store.triggers.partitions import ALL_TIME
 
 OLD_SNAPSHOT = 500  # transactions
 MARGIN = timedelta(seconds=5)
-MAX_INTERVAL = timedelta(
-    seconds=60
-)  # between two complete scans; before that, a quarter of the snapshot's age
+# Longest time between two complete scans, which is otherwise a quarter of the snapshot's age.
+MAX_INTERVAL = timedelta(seconds=60)
 
 
 class ScanCursor:

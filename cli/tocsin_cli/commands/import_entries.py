@@ -119,9 +119,8 @@ def import_entries(
         print("---\n".join(texts.values()), end="")
     else:
         files = {name: headers.get(name, "") + text for name, text in texts.items()}
-        write(
-            directory, files, force=force, lists_others=not paths
-        )  # leftovers of a source are reported below
+        # Leftovers of a source are reported below.
+        write(directory, files, force=force, lists_others=not paths)
     exit_code = _report(imported, output, directory)
     if directory and paths and (warning := leftover_warning(directory, texts, source, paths, options)):
         note(warning)

@@ -66,11 +66,12 @@ def list_runs(
     job = job_of(job, filters.job_option)
     with Client(server, team=team) as client:
         run_filter = _with_live_workflows(replace(filters, job_option=None).parameters(client))
+        # This list also has the runs of a deleted job.
         if job and run_filter.keys() <= {
             "status",
             "from",
             "to",
-        }:  # this list also has the runs of a deleted job
+        }:
             runs = list(client.items(f"{job_path(job)}/runs", limit, **run_filter))
             show(runs, client, output, time, job=job)
             return

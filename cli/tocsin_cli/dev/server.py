@@ -80,11 +80,12 @@ class DevServer:
         self._ready: set[str] = set()  # names of children
         self._target: Target | None = None
         self._stores = Stores(options.data)
+        # Children that log their readiness.
         self._consumers = (
             "beat",
             "worker",
             *["commands"] * options.commands,
-        )  # children that log their readiness
+        )
         self._files = ExitStack()
         self._signals = 0
         self._has_started = False

@@ -16,9 +16,8 @@ from tocsin_cli.views.tables import format_table
 Item = dict[str, Any]
 Cells = tuple[Sequence[str], Sequence[Sequence[str]]]  # header and rows
 Table = Callable[[Sequence[Item], bool], Cells]  # from the items, and whether the output is `wide`
-Columns = dict[
-    str, str | Callable[[Item], object]
-]  # by heading: a key of the items, or a function of an item
+# By heading: a key of the items, or a function of an item.
+Columns = dict[str, str | Callable[[Item], object]]
 
 
 def table_of(columns: Columns, *, wide: Collection[str] = ()) -> Table:

@@ -64,9 +64,8 @@ OWN_QUEUES = tuple(name for name, kind in TASK_KINDS.items() if kind.enabled_by)
 
 def slot_counts(settings: object) -> dict[str, int]:
     """Return a worker's slots for each kind with queues of its own; all other kinds share those of the empty kind."""
-    if getattr(
-        settings, TASK_KINDS[COMMAND].enabled_by
-    ):  # such a worker is root, so it executes nothing else
+    # Such a worker is root, so it executes nothing else.
+    if getattr(settings, TASK_KINDS[COMMAND].enabled_by):
         return {COMMAND: getattr(settings, TASK_KINDS[COMMAND].slots)}
     return {
         name if kind.enabled_by else "": getattr(settings, kind.slots)

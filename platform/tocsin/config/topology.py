@@ -36,6 +36,7 @@ VERIFY_FIX = (
     "add ?ssl_cert_reqs=required&ssl_check_hostname=true to the broker's URL, and &ssl_ca_certs=FILE for a private"
     " authority; ssl_cert_reqs=none accepts any certificate without this warning"
 )
+# kombu's spellings.
 _CERT_REQS = (
     "required",
     "optional",
@@ -43,7 +44,7 @@ _CERT_REQS = (
     "CERT_REQUIRED",
     "CERT_OPTIONAL",
     "CERT_NONE",
-)  # kombu's spellings
+)
 _KEEPALIVE = {
     "TCP_USER_TIMEOUT": int(_IO_TIMEOUT * 1000),  # milliseconds
     "TCP_KEEPIDLE": 5,  # seconds

@@ -96,9 +96,8 @@ def with_extras(document: dict[str, Any], extras: dict[str, Any] | None) -> dict
     if not extras:
         return document
     readable_extras = {name: extras[name] for name in known_extras() if name in extras}
-    if (
-        document["schedule"] is None
-    ):  # removed by the previous release, which does not know what needs a schedule
+    # Removed by the previous release, which does not know what needs a schedule.
+    if document["schedule"] is None:
         readable_extras = {
             name: value for name, value in readable_extras.items() if name not in NEED_SCHEDULE
         }

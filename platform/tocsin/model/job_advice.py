@@ -36,10 +36,11 @@ _CONDITIONS = {
     r"exit \d+|exit_code": ("command", "docker", "function", "kubernetes"),
     r"image_missing|image_pull": ("docker", "kubernetes"),
 }
+# Variables in these fields.
 _VALIDATED = {
     "http": ("url", "headers", "body", "json", "poll"),
     "notice": ("json",),
-}  # variables in these fields
+}
 _LOWER_NAMES = {name.lower() for name in NAMES}
 
 

@@ -37,9 +37,8 @@ def canonical(schedule: Schedule) -> dict[str, object]:
                 "gap": schedule.gap and schedule.gap.value,
                 "fold": schedule.fold and schedule.fold.value,
             }
-            if (
-                schedule.day_match is not DayMatch.CRON
-            ):  # left out otherwise: specs stored before keep their number
+            # Left out otherwise: specs stored before keep their number.
+            if schedule.day_match is not DayMatch.CRON:
                 form["dayMatch"] = schedule.day_match.value
         case EverySchedule():
             form = {

@@ -75,9 +75,8 @@ class JsonFormatter(logging.Formatter):
             **_always,
             **dict(fields_of(record)),
         }
-        if run_id := getattr(
-            record, "run_id", None
-        ):  # set by `workflow.logger`, whose messages come from the user's code
+        # Set by `workflow.logger`, whose messages come from the user's code.
+        if run_id := getattr(record, "run_id", None):
             line["run_id"] = run_id
         if record.exc_info and record.exc_info[0] is not None:
             line["error_type"] = record.exc_info[0].__name__

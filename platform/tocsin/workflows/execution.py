@@ -638,9 +638,8 @@ class Execution(Decisions):
         if self._main is None or task is self._main or error is None:
             return
         if not isinstance(error, ContinueAsNew):
-            self._failed_tasks += (
-                [] if isinstance(error, ActivityError) else [task]
-            )  # its worker has logged it
+            # Its worker has logged it.
+            self._failed_tasks += [] if isinstance(error, ActivityError) else [task]
         elif self._next_values is None and not self.ended:
             self._next_values = error.values
             if self._code is not None and not self._main.done():
@@ -710,9 +709,8 @@ class Execution(Decisions):
                 if not self._classes.are_same(recorded.data.get(name), decision.data.get(name)):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))
                     raise ArgumentsError(self.events, str(recorded), name, before, now)
-        if (
-            decision.kind is Kind.TIMER_WANTED
-        ):  # the recorded time counts, even if the code now computes another
+        # The recorded time counts, even if the code now computes another.
+        if decision.kind is Kind.TIMER_WANTED:
             self._timers.move(decision.seq, datetime.fromisoformat(recorded.data["fireAt"]).astimezone(UTC))
 
     def _differs(self, recorded: str, now: str) -> DeterminismError:

@@ -295,9 +295,8 @@ class Flow(Generic[R]):
         child_id = f"{self._execution.workflow_id}/{request.data.get('id', request.seq)}"
         values = request.data | {"workflowId": child_id, "context": self._execution.context}
         child = Flow[Any](workflow, values, self._stand_ins, self._order, self.now, run_id, self._messenger)
-        if not request.data[
-            "awaited"
-        ]:  # a detached child may wait for a signal, which is not an error of its parent
+        # A detached child may wait for a signal, which is not an error of its parent.
+        if not request.data["awaited"]:
             child._run_until(self.now + YEARS)
             return timedelta(0), {}
         outcome = child.finish()

@@ -132,9 +132,8 @@ def _field_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -
 def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> str | None:
     """Compare sets or mappings. Keys are not named, because errors are stored in clear text."""
     received_keys = {key: key for key in received}
-    if is_public and received_keys.keys() != set(
-        sent
-    ):  # a time in a repeated hour equals no time with an offset
+    # A time in a repeated hour equals no time with an offset.
+    if is_public and received_keys.keys() != set(sent):
         by_json = {sort_key(key): key for key in received}
         received_keys = {
             key: by_json[text] for key in sent if (text := sort_key(key)) in by_json

@@ -56,8 +56,7 @@ class Prefetch:
         if self._attempts.free > 0 and not self.cordoned:
             self._acks.set_consuming(self._queues, consume=True)
         elif self.cordoned or max(claimer.waited for claimer in self._claimers) > self._hold:
-            self._acks.set_consuming(
-                self._queues, consume=False
-            )  # first, so that the returned messages go to other workers
+            # First, so that the returned messages go to other workers.
+            self._acks.set_consuming(self._queues, consume=False)
             for claimer in self._claimers:
                 claimer.give_back(older_than=0.0 if self.cordoned else self._hold)

@@ -116,9 +116,8 @@ class SecretCache:
 
     def _keep(self, key: _Key, finished: asyncio.Future[Secrets]) -> None:
         del self._reading[key]
-        if (
-            finished.cancelled() or finished.exception() is not None
-        ):  # reads the exception, in case no attempt waits for it any more
+        # Reads the exception, in case no attempt waits for it any more.
+        if finished.cancelled() or finished.exception() is not None:
             return
         self._known[key] = (finished.result(), clock.monotonic())
         self._known.move_to_end(key)

@@ -107,9 +107,8 @@ class Acknowledgements:
             with corked(getattr(self._channel, "connection", None)):
                 self._send_each()
         except OSError as error:
-            logger.debug(
-                "acknowledgements_lost error=%r formerly=answers_not_sent", error
-            )  # see `_send_each`
+            # The connection is lost; see `_send`.
+            logger.debug("acknowledgements_lost error=%r formerly=answers_not_sent", error)
 
     def _send_each(self) -> None:
         verdicts = dict(self._waiting.popleft() for _ in range(len(self._waiting)))

@@ -355,9 +355,8 @@ def _scope(activity: Activity[..., Any], attempt: Attempt) -> Iterator[None]:
             try:
                 yield
             except BaseException as error:
-                _log(
-                    activity, attempt, logged := error
-                )  # inside the hooks, which may set the scope of Sentry
+                # Inside the hooks, which may set the scope of Sentry.
+                _log(activity, attempt, logged := error)
                 raise
     except asyncio.CancelledError:
         raise

@@ -27,9 +27,8 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL = 0.5  # seconds
 RETRY_INTERVAL = 5.0  # seconds
 CLEANUP_INTERVAL = 3600.0  # seconds
-STEP_MARGIN = timedelta(
-    days=90
-)  # a step outlives the retention by this, for workflows that are repaired late
+# A step outlives the retention by this, for workflows that are repaired late.
+STEP_MARGIN = timedelta(days=90)
 BATCH = 1000  # rows
 # A connection whose server has disappeared must fail instead of blocking the thread.
 _TIMEOUTS = {

@@ -41,9 +41,8 @@ class NewInput:
 
     inputs: list[Event]
     queries: list[Event] = field(default_factory=list)
-    lost: list[Event] = field(
-        default_factory=list
-    )  # requests without a run: local activities whose worker died
+    # Requests without a run: local activities whose worker died.
+    lost: list[Event] = field(default_factory=list)
 
 
 class Restorer:

@@ -38,9 +38,8 @@ class DueTask(NamedTuple):
             status = (
                 DelayedStatus.FAILED if status in (DelayedStatus.SENDING, DelayedStatus.RETURNED) else status
             )
-        elif (
-            status == DelayedStatus.SENDING
-        ):  # it can be cancelled again, unless an earlier claim may have sent it
+        # The task can be cancelled again, unless an earlier claim may have sent it.
+        elif status == DelayedStatus.SENDING:
             status = self.previous_status
         return Delivery(self.partition, self.task_id, self.sequence, str(status), error, is_final)
 

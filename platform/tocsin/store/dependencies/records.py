@@ -32,9 +32,8 @@ class Record(NamedTuple):
 
     needed: datetime | None  # last time that the schedule names for the period
     last_at: datetime | None
-    run_at: (
-        datetime | None
-    )  # in the key of the run that has the outcome of `last_at`, like the next four fields
+    # In the key of the run that has the outcome of `last_at`, like the next four fields.
+    run_at: datetime | None
     is_fired: bool
     status: str | None
     output: bytes | None

@@ -53,9 +53,8 @@ HELD = frozenset({RunStatus.QUEUED, RunStatus.WAITING})
 Part = Literal["reason", "job", "status", "hour", "day", "cause"]
 # Scheduled time, job ID, and whether it is a workflow. An integer is compared much faster than a UUID.
 _Run = tuple[datetime, int, bool]
-_Fields = tuple[
-    str | None, int | None, str | None, datetime | None, date | None, str | None
-]  # in the order of Part
+# In the order of Part.
+_Fields = tuple[str | None, int | None, str | None, datetime | None, date | None, str | None]
 
 # Index: jobs_pkey, runs_pkey. Cost: two probes per key.
 _NAMES_AND_ERRORS = f"""

@@ -93,9 +93,8 @@ class _Causes:
     """Causes of a failure, as numbers of steps and of decisions."""
 
     withheld: set[int]  # steps whose inputs are not passed again
-    raised: set[int] = field(
-        default_factory=set
-    )  # steps in which the code raised, and continues at the present time
+    # Steps in which the code raised, and continues at the present time.
+    raised: set[int] = field(default_factory=set)
     opened: set[int] = field(default_factory=set)  # other steps in which it may decide differently
     failed: set[int] = field(default_factory=set)  # requests to try again
     handled: set[int] = field(default_factory=set)  # requests whose failures other tasks were still handling
