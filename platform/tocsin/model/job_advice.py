@@ -36,7 +36,7 @@ _CONDITIONS = {
     r"exit \d+|exit_code": ("command", "docker", "function", "kubernetes"),
     r"image_missing|image_pull": ("docker", "kubernetes"),
 }
-# Variables in these fields.
+# Fields whose template variables are validated.
 _VALIDATED = {
     "http": ("url", "headers", "body", "json", "poll"),
     "notice": ("json",),
