@@ -236,7 +236,7 @@ class Executor:
             self._drain_aborted.set()
         if self._drain_aborted.is_set() and self._running():
             logger.warning(
-                "runs_aborted runs=%d formerly=runs_given_up: other workers continue them", self._running()
+                "runs_aborted runs=%d formerly=runs_given_up: other workers retry them", self._running()
             )
             for group in self._groups.values():
                 _stop(group)
