@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import math
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
@@ -22,15 +23,12 @@ _SCALARS = frozenset({str, int, float, bool, type(None)})
 
 
 def to_json(value: Any) -> Any:
-    """Return what `to_lossy_json` does, but also raise NotJsonError if a dict would lose an item."""
+    """Return what `to_lossy_json` does, but also raise NotJsonError if a part would be lost."""
     if is_simple(value):
         return value
     plain = to_lossy_json(value)
-    if chapter_rules.get().refuses_colliding_keys and any(map(_has_colliding_keys, objects_in(value))):
-        raise NotJsonError(
-            f"{quoted(value)} is not valid JSON: two keys of a dict have the same text, such as 1 and '1'; "
-            "use keys of one type"
-        )
+    if reason := loss(value, plain):
+        raise NotJsonError(f"{quoted(value)} is not valid JSON: {reason}")
     return plain
 
 
@@ -87,6 +85,22 @@ def _sorted(value: Any) -> Any:
     if type(value) is dict:
         return {key: _sorted(part) for key, part in value.items()}
     return [_sorted(part) for part in value] if type(value) in (list, tuple) else value
+
+
+def loss(sent: Any, received: Any) -> str | None:
+    """Return why a part of a value is missing after a conversion that raised no error; None if none is."""
+    if not chapter_rules.get().refuses_lost_parts:
+        return None
+    not_finite = None
+    for part in objects_in(sent):
+        if _has_colliding_keys(part):
+            return "two keys of a dict have the same text, such as 1 and '1'; use keys of one type"
+        if isinstance(part, float) and not math.isfinite(part):
+            not_finite = part
+    # A model writes null for these numbers, unless it has a serializer for them.
+    if not_finite is not None and any(part is None for part in objects_in(received)):
+        return f"{not_finite} would arrive as None"
+    return None
 
 
 def _has_colliding_keys(value: Any) -> bool:

@@ -30,7 +30,7 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.plain_json import quoted, sort_key, to_json, to_lossy_json
+from tocsin.workflows.plain_json import loss, quoted, sort_key, to_json, to_lossy_json
 from tocsin.workflows.rules import chapter_rules
 
 CLASS, VALUE = "tocsin/class", "tocsin/value"
@@ -88,7 +88,9 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
             declared.narrowed(sent, type(received)) if chapter_rules.get().accepts_narrowed_values else sent
         )
     shape = shape_of(declared, type(sent))
-    if shape is None or (shape.kind == "scalar" and isinstance(sent, SECRETS)):
+    if shape is None:
+        return (reason := loss(sent, received)) and f" is not valid JSON ({reason})"
+    if shape.kind == "scalar" and isinstance(sent, SECRETS):
         return None
     received_shape = shape if type(received) is type(sent) else shape_of(declared, type(received))
     if received_shape is None or received_shape.cls is not shape.cls:

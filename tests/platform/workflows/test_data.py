@@ -334,6 +334,31 @@ def test_keys_with_the_same_text_lose_no_item_inside_a_record() -> None:
     assert read(Tally, stored(Tally, tally)) == tally
 
 
+class Annotations(BaseModel):
+    meta: dict[str, Any]
+
+
+@pytest.mark.parametrize(
+    ("part", "reason", "formerly"),
+    [
+        (float("inf"), "inf would arrive as None", None),
+        ([float("nan")], "nan would arrive as None", [None]),
+        ({1: "a", "1": "b"}, "two keys of a dict", {"1": "b"}),
+    ],
+)
+def test_any_inside_an_annotation_loses_no_part(part: Any, reason: str, formerly: Any) -> None:
+    value = Annotations(meta={"n": part})
+    with pytest.raises(NotJsonError, match=rf"\.meta.*{reason}"):
+        stored(Annotations, value)
+    for annotation, sent in ((Any, value), (list[Any], [value]), (dict[str, Any], value.meta)):
+        with pytest.raises(NotJsonError):
+            stored(annotation, sent)
+        with pytest.raises(NotJsonError):
+            data.pack_result(taking(annotation), sent)
+    with rules(4):
+        assert stored(Annotations, value) == {"meta": {"n": formerly}}
+
+
 def test_excluded_field_may_refer_to_its_own_record() -> None:
     report = Report(tally=Tally({1: "a", "2": "b"}))
     report.parent = report
