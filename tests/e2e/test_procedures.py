@@ -206,5 +206,7 @@ def test_doctor_finds_a_target_that_is_not_named_or_was_restored_to_before_its_m
     assert "partitions 4-15 were moved to a database that these settings lack" in findings(database_url)
     restored = f"0-1023={database_url},spare={databases.server.url_of(backup)}"
     assert "partitions 4-15 were moved to shard spare, which lacks their jobs" in findings(restored)
-    assert "spare\t4-15\tlost 4-15" in tocsin("cluster", "shard", "list", TOCSIN_DATABASE_URL=restored)[1]
+    code, listing, *_ = tocsin("cluster", "shard", "list", TOCSIN_DATABASE_URL=restored)
+    assert code == 1
+    assert "spare\t4-15\tlost 4-15" in listing
     databases.drop(backup)

@@ -26,7 +26,7 @@ app = command_group("List shards and move partitions between them.")
 
 @app.command("list")
 def list_shards(output: ResultOutput = None) -> int:
-    """List shards with their partitions. Exit code 1 if a shard is unreachable."""
+    """List shards with their partitions. Exit code 1 if a shard is unreachable or has lost partitions."""
     shards = settings_or_fail().shards
     unreachable = _refresh(shards)
     rows = []
@@ -39,7 +39,8 @@ def list_shards(output: ResultOutput = None) -> int:
     emit_result(rows, output, name="shard")
     for shard, reason in unreachable.items():
         note(f"{shard.name}: {reason}")
-    return ExitCode.NO if unreachable else ExitCode.OK
+    has_lost = any(row["state"].startswith("lost") for row in rows)
+    return ExitCode.NO if unreachable or has_lost else ExitCode.OK
 
 
 def _state(shards: ShardMap, shard: Shard) -> str:
