@@ -19,8 +19,8 @@ from typing import Any
 from pydantic import BaseModel
 
 from tocsin.workflows.declared import is_record
-from tocsin.workflows.plain_json import to_json
-from tocsin.workflows.round_trip import ATOMS, CLASS, VALUE, fields_of
+from tocsin.workflows.plain_json import ATOMS, to_json
+from tocsin.workflows.round_trip import CLASS, VALUE, fields_of
 
 _TAGS = frozenset({CLASS, VALUE})
 

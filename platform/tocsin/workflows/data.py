@@ -126,8 +126,12 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
     try:
         tagged = round_trip.tagged(value, declared, is_public)
         change = change_by(tagged)
-    except Exception:
+    except Exception as error:
         if not change:
+            if isinstance(error, NotJsonError) and chapter_rules.get().refuses_lost_parts:
+                raise NotJsonError(
+                    f"{place}{round_trip.path_without_json(value, declared)}: {error}"
+                ) from None
             raise
     if change is None:
         return tagged

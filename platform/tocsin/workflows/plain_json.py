@@ -5,12 +5,14 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
 import msgspec
-from pydantic import BaseModel
+from pydantic import BaseModel, TypeAdapter
 from pydantic_core import to_jsonable_python
 
 from tocsin.config.variables import read_variable
@@ -19,7 +21,7 @@ from tocsin.workflows.rules import chapter_rules
 
 # Receives the values that the code of a workflow encodes; see `added_fields`.
 observer: ContextVar[Callable[[Any], None] | None] = ContextVar("tocsin_encoded", default=None)
-_SCALARS = frozenset({str, int, float, bool, type(None)})
+ATOMS = frozenset({str, int, float, bool, type(None)})
 
 
 def to_json(value: Any) -> Any:
@@ -78,6 +80,14 @@ def sort_key(value: Any) -> str:
         return json.dumps(to_jsonable_python(value, bytes_mode="hex", fallback=str), sort_keys=True)
 
 
+def key_text(key: Any) -> str:
+    """Return the key of a dict as it appears in JSON."""
+    try:
+        return str(next(iter(to_jsonable_python({key: None}))))
+    except (TypeError, ValueError):
+        return repr(key)
+
+
 def _sorted(value: Any) -> Any:
     """Return the value with its sets converted to sorted lists."""
     if isinstance(value, set | frozenset):
@@ -91,25 +101,30 @@ def loss(sent: Any, received: Any) -> str | None:
     """Return why a part of a value is missing after a conversion that raised no error; None if none is."""
     if not chapter_rules.get().refuses_lost_parts:
         return None
-    not_finite = None
-    for part in objects_in(sent):
-        if _has_colliding_keys(part):
-            return "two keys of a dict have the same text, such as 1 and '1'; use keys of one type"
-        if isinstance(part, float) and not math.isfinite(part):
-            not_finite = part
-    # A model writes null for these numbers, unless it has a serializer for them.
-    if not_finite is not None and any(part is None for part in objects_in(received)):
-        return f"{not_finite} would arrive as None"
+    if not any(_is_not_finite(part) or _has_colliding_keys(part) for part in objects_in(sent)):
+        return None
+    # A model may exclude these parts, or have a serializer for them.
+    with suppress(TypeError, ValueError):  # a set of models has no such form
+        sent = TypeAdapter(Any).dump_python(sent, warnings=False)
+    parts = list(objects_in(sent))
+    if any(map(_has_colliding_keys, parts)):
+        return "two keys of a dict have the same text, such as 1 and '1'; use keys of one type"
+    if sum(part is None for part in objects_in(received)) > sum(part is None for part in parts):
+        return next((f"{part} would arrive as None" for part in parts if _is_not_finite(part)), None)
     return None
+
+
+def _is_not_finite(value: Any) -> bool:
+    return isinstance(value, float) and not math.isfinite(value)
 
 
 def _has_colliding_keys(value: Any) -> bool:
     is_mixed = isinstance(value, dict) and len(set(map(type, value))) > 1
-    return is_mixed and len(to_jsonable_python(dict.fromkeys(value), fallback=repr)) < len(value)
+    return is_mixed and len(set(map(key_text, value))) < len(value)
 
 
 def objects_in(value: Any, *, repeats: bool = False) -> Iterator[Any]:
-    """Yield a value and all values in it, except for the members of sets.
+    """Yield a value and all values in it.
 
     Without `repeats`, each record is entered once, because a field that JSON omits may refer to its parent.
     """
@@ -120,9 +135,20 @@ def objects_in(value: Any, *, repeats: bool = False) -> Iterator[Any]:
             stack += reversed(value.values())
         elif isinstance(value, list | tuple):
             stack += reversed(value)
-        elif type(value) not in _SCALARS and (repeats or id(value) not in entered):
+        elif type(value) not in ATOMS and (repeats or id(value) not in entered):
             entered.add(id(value))
+            if chapter_rules.get().refuses_lost_parts:
+                stack += _other_parts(value)
             stack += reversed(field_values(value) or ())
+
+
+def _other_parts(value: Any) -> Iterable[Any]:
+    """Return the extra fields of a model, or the items of a container that JSON does not have."""
+    if isinstance(value, BaseModel):
+        return (value.__pydantic_extra__ or {}).values()
+    if isinstance(value, Mapping):
+        return value.values()
+    return value if isinstance(value, set | frozenset | deque) else ()
 
 
 def field_values(value: Any) -> list[Any] | None:

@@ -30,12 +30,11 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.plain_json import loss, quoted, sort_key, to_json, to_lossy_json
+from tocsin.workflows.plain_json import ATOMS, key_text, loss, quoted, sort_key, to_json, to_lossy_json
 from tocsin.workflows.rules import chapter_rules
 
 CLASS, VALUE = "tocsin/class", "tocsin/value"
 SECRETS = (SecretStr, SecretBytes, Secret)
-ATOMS = frozenset({str, int, float, bool, type(None)})
 
 
 def fields_of(record: Any) -> dict[str, Any]:
@@ -89,7 +88,7 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
         )
     shape = shape_of(declared, type(sent))
     if shape is None:
-        return (reason := loss(sent, received)) and f" is not valid JSON ({reason})"
+        return _loss(sent, received)
     if shape.kind == "scalar" and isinstance(sent, SECRETS):
         return None
     received_shape = shape if type(received) is type(sent) else shape_of(declared, type(received))
@@ -140,6 +139,7 @@ def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> 
         received_keys = {
             key: by_json[text] for key in sent if (text := sort_key(key)) in by_json
         } | received_keys
+    converted = []
     for key in sent:
         if key in received_keys:
             change = difference(key, received_keys[key], shape.keys, is_public)
@@ -149,7 +149,23 @@ def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> 
                 return f"[…]{change}"
         elif key in shape.named or shape_of(shape.keys, type(key)):
             return f" would arrive without {quoted(key)}"
+        else:
+            converted.append(key)
+    if not (converted and chapter_rules.get().refuses_lost_parts):
+        return None
+    if shape.kind == "set":
+        return _loss(sent, received)
+    by_text = {key_text(key): part for key, part in received.items()}
+    for key in converted:
+        if (text := key_text(key)) in by_text and (
+            change := difference(sent[key], by_text[text], shape.part(key), is_public)
+        ):
+            return f"[…]{change}"
     return None
+
+
+def _loss(sent: Any, received: Any) -> str | None:
+    return (reason := loss(sent, received)) and f" is not valid JSON ({reason})"
 
 
 def _is_equal(first: Any, second: Any) -> bool:
@@ -221,6 +237,21 @@ def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]
             if isinstance(plain := to_lossy_json(record), dict) and plain != fields:
                 return {**plain, CLASS: shape.cls.__name__, VALUE: fields}
     return {CLASS: shape.cls.__name__, **fields}
+
+
+def path_without_json(value: Any, declared: Declared) -> str:
+    """Return the path of the first declared part for which `tagged` raises NotJsonError."""
+    shape = shape_of(declared, type(value))
+    if shape is None or shape.kind in ("scalar", "set"):
+        return ""
+    for key, part in _entries(value, shape):
+        try:
+            if key not in shape.excluded:
+                tagged(part, shape.part(key), is_public=False)
+        except NotJsonError:
+            step = {"record": f".{key}", "sequence": f"[{key}]"}.get(shape.kind, "[…]")
+            return step + path_without_json(part, shape.part(key))
+    return ""
 
 
 def has_tags(node: Any) -> bool:

@@ -42,7 +42,7 @@ class Rules:
         self.holds_messages_in_cleanup = since_4  # a chapter receives messages after `continue_as_new`
         self.accepts_narrowed_values = since_4  # a value that its validator narrows to a subclass is refused
 
-        self.refuses_lost_parts = since_5  # for `Any`, the keys 1 and "1" merge, and a model's NaN is None
+        self.refuses_lost_parts = since_5  # the keys 1 and "1" merge; a nested NaN or secret may be lost
 
 
 _numbered = cache(Rules)

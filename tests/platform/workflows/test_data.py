@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import math
 import os
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +27,8 @@ from pydantic import (
     ConfigDict,
     Field,
     FutureDate,
+    PlainSerializer,
+    SecretStr,
     StrictInt,
     ValidationError,
     computed_field,
@@ -357,6 +360,62 @@ def test_any_inside_an_annotation_loses_no_part(part: Any, reason: str, formerly
             data.pack_result(taking(annotation), sent)
     with rules(4):
         assert stored(Annotations, value) == {"meta": {"n": formerly}}
+
+
+class Extensible(BaseModel, extra="allow"):
+    members: frozenset[Any] = frozenset()
+    recent: deque[Any] | None = None
+
+
+@pytest.mark.parametrize(
+    ("part", "reason"), [(math.nan, "nan|Out of range"), (SecretStr("key"), "SecretStr")]
+)
+@pytest.mark.parametrize("field", ["members", "recent", "extra"])
+@pytest.mark.parametrize("annotation", [Any, Extensible])
+def test_no_container_hides_a_lost_part(annotation: Any, field: str, part: Any, reason: str) -> None:
+    value = Extensible(**{field: (part,)})
+    with pytest.raises(NotJsonError, match=reason):
+        stored(annotation, value)
+
+
+@dataclass
+class SignedTally(Tally):
+    signer: str = ""
+
+
+@pytest.mark.parametrize(
+    ("key_type", "key"), [(Any, 1), (Any, date(2026, 3, 1)), (int, "1"), (UUID, str(UUID(int=1)))]
+)
+def test_value_under_a_converted_key_keeps_its_class(key_type: Any, key: Any) -> None:
+    annotation, tally = dict[key_type, Tally], SignedTally({}, "ops")
+    assert list(read(annotation, stored(annotation, {key: tally})).values()) == [tally]
+    function = taking(annotation)
+    assert list(data.result_of(function, data.pack_result(function, {key: tally})).values()) == [tally]
+    with rules(4):
+        assert list(read(annotation, stored(annotation, {key: tally})).values()) == [Tally({})]
+
+
+class Measurement(BaseModel):
+    ratio: Annotated[float, PlainSerializer(str, when_used="json")] = math.inf
+    mean: Annotated[float, PlainSerializer(lambda _: None)] = math.nan
+    cache: Any = Field(default={1: math.nan, "1": None}, exclude=True)
+    note: str | None = None
+
+
+def test_model_may_exclude_or_serialize_what_json_would_lose() -> None:
+    assert stored(Any, Measurement()) == {"ratio": "inf", "mean": None, "note": None}
+
+
+class Series(BaseModel):
+    points: dict[str, list[float]]
+
+
+def test_refusal_of_infinity_names_its_field() -> None:
+    value = Series(points={"a": [1, math.inf]})
+    with pytest.raises(NotJsonError, match=r"^argument value\.points\[…\]\[1\]: inf is not valid JSON"):
+        stored(Series, value)
+    with rules(4), pytest.raises(NotJsonError, match=r"^inf is not valid JSON"):
+        stored(Series, value)
 
 
 def test_excluded_field_may_refer_to_its_own_record() -> None:
