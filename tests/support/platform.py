@@ -187,7 +187,16 @@ class Platform:
     def quiet(self, *jobs: str) -> list[dict[str, Any]]:
         """End the schedules and return all their runs once they are final, so that later counts are complete."""
         self.unschedule(*jobs)
-        self.wait(lambda: not [r for job in jobs for r in self.runs(job) if r["status"] not in FINAL])
+
+        def live_runs() -> list[dict[str, Any]]:
+            return [run for job in jobs for run in self.runs(job) if run["status"] not in FINAL]
+
+        try:
+            self.wait(lambda: not live_runs())
+        except AssertionError as error:
+            runs = live_runs()
+            error.add_note(f"{len(runs)} runs have not ended, such as {runs[:3]}")
+            raise
         return [run for job in jobs for run in self.runs(job)]
 
     def wait_for_end(self, run_id: str) -> dict[str, Any]:

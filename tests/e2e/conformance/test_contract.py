@@ -96,10 +96,13 @@ def test_timeout_ends_the_run(kind: Kind, work: Work) -> None:
     for seconds in growing_limits(2):
         run_id = kind.start(work.script, timeout=f"{seconds}s")
         eventually(lambda run_id=run_id: work.pids() or kind.platform.run(run_id)["status"] in FINAL)
-        if work.pids():
+        has_begun = bool(work.pids())
+        run = kind.platform.wait_for_end(run_id)
+        # Kubernetes reports the start of a container a moment after its process has begun.
+        if has_begun and not run["error"].startswith("the pod did not start within"):
             break
-    run = kind.platform.wait_for_end(run_id)
-    assert (run["status"], run["reason"]) == ("failed", "raised" if kind.name == "workflow" else "timeout")
+    reason = "raised" if kind.name == "workflow" else "timeout"
+    assert (run["status"], run["reason"]) == ("failed", reason), run["error"]
     assert "timeout" in run["error"]
     check_stopped_or_reported(kind, work, run)
 

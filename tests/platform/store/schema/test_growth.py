@@ -35,9 +35,14 @@ from tocsin_api.app import create_app
 pytestmark = pytest.mark.long
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 LONG_OUTPUT = Output(content=b"x" * 5000, content_type="text/plain", size=5000, truncated=False)
-# Rows that only real workers write.
-_OF_WORKERS = """
+# Rows that only real workers and beats write, and a failure near the end of its two years.
+_OTHER_ROWS = """
 INSERT INTO workers (worker_id, tiers, slots, expires_at) VALUES (gen_random_uuid(), '{}', 1, now());
+INSERT INTO celery_apps VALUES ('default', gen_random_uuid(), 'default', '{}', now());
+INSERT INTO celery_beats VALUES (gen_random_uuid(), 'default', 'shop', now(), now(), '{}');
+INSERT INTO releases (name, pools, functions, sources) VALUES (gen_random_uuid(), '{}', '{}', '{}');
+INSERT INTO old_failures SELECT partition_id, job_id, at, at, 'failed'
+FROM jobs, (SELECT now() - interval '731 days' AS at) old WHERE name = 'steady';
 INSERT INTO dead_messages (message_id, queue, reason, properties, body, size)
 VALUES (gen_random_uuid(), 'q', 'unreadable', '{}', '', 0);
 INSERT INTO workflow_events SELECT partition_id, job_id, scheduled_at, 1, 'started', now(), '{}' FROM runs
@@ -101,7 +106,7 @@ class Installation:
         self.call("DELETE", f"/tokens/{token['tokenId']}")
         for on in (True, False):
             self.call("PUT", "/maintenance", on=on)
-        self.db.execute(_OF_WORKERS)
+        self.db.execute(_OTHER_ROWS)
         task_id = f"mail-{day}"
         row = (partition_of_task(task_id), task_id, 1, "default", "shop.mail", "celery", "()", "{}", 0, None)
         parking.insert(self.db, [parking.ParkedTask(*row, now + HOUR, None, b"")])
@@ -176,7 +181,7 @@ def test_no_table_grows_in_a_month_of_steady_use(database_url: str, monkeypatch:
     )
     print({name: (before[name], after[name]) for name in after})
     assert {name: (before[name], rows) for name, rows in after.items() if rows > before[name]} == {}
-    may_be_empty = {"shard_moves", "gate_queue", "upstream_waits", "old_live_runs"}
+    may_be_empty = {"shard_moves", "gate_queue", "upstream_waits", "old_live_runs", "job_events"}
     assert {name for name, rows in after.items() if not rows} <= may_be_empty, (
         "the month must use every table"
     )
