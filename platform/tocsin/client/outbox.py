@@ -172,7 +172,7 @@ def _job_of(body: Mapping[str, Any]) -> JobDocument:
     from tocsin.model.problems import parse
     from tocsin.workflows.start_request import StartBody, job_of
 
-    encoded = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
+    encoded = wire.encode(body)
     if len(encoded) > (limit := int(read_variable("TOCSIN_BODY_LIMIT") or json_body.DEFAULT_LIMIT)):
         raise ValueError(
             f"the start of {body['id']} has {len(encoded)} bytes, and the limit is {limit}: pass the ID of the data "

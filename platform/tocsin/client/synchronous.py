@@ -112,7 +112,9 @@ class Client:
 
         `waits`: seconds that the server may take in addition to the timeout.
         """
-        all_headers = dict(headers or {})
+        all_headers = {name.lower(): value for name, value in (headers or {}).items()}
+        if body is not None:
+            all_headers.setdefault("content-type", "application/json")
         if method in {"POST", "PATCH"}:
             all_headers.setdefault("idempotency-key", str(uuid.uuid4()))
         query = wire.without_empty(params or {}) or None  # an empty query would remove the query of the path
@@ -126,7 +128,7 @@ class Client:
                     response = self._pool().request(
                         method,
                         path,
-                        json=body,
+                        content=None if body is None else wire.encode(body),
                         params=query,
                         headers=all_headers,
                         timeout=timeout,

@@ -172,11 +172,16 @@ def raise_if_final(error: RefusedError | UnreachableError, over: bool) -> None:
         raise error
 
 
+def encode(body: object) -> bytes:
+    """Return a body as it is sent. httpx before 0.28 would write a longer one, and would allow NaN."""
+    return json.dumps(body, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
 def check_json(bodies: Iterable[object]) -> None:
     """Raise ValueError if a body cannot be sent as JSON."""
     for index, body in enumerate(bodies):
         try:
-            json.dumps(body, ensure_ascii=False, allow_nan=False).encode()
+            encode(body)
         except (TypeError, ValueError) as error:
             problem = find_non_json(body) if isinstance(error, TypeError) else None
             raise ValueError(
