@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, NoReturn
 
 import typer
+import typer.core
 from typer.main import get_command
 
 from tocsin.config.variables import export_variable_files
@@ -31,6 +32,8 @@ _TYPER_ERROR: type[Exception] = next(
 _EXPORTED = (
     "API_URL", "PROFILE", "TEAM", "DEBUG", "CELERY_APP", "METRICS", "WORKFLOWS", "WORKFLOW_CODEC", "HTTP_ALLOW",
 )  # fmt: skip
+# Older versions of Typer escape plain help for Rich, and show `\[default: …]`.
+typer.core.HAS_RICH = False
 app = typer.Typer(
     cls=LazyGroup,
     help="tocsin: distributed job scheduler with at-least-once execution.",

@@ -37,7 +37,7 @@ def test_examples_are_valid_commands() -> None:
 def test_help_has_readable_values_and_no_old_spellings() -> None:
     for context in contexts():
         text = context.get_help()
-        assert not re.search(r"<\w+( range)?>|<=x|x>=|\[\[|\{[A-Z]+\}|--why|redrive|discard", text), text
+        assert not re.search(r"<\w+( range)?>|<=x|x>=|[\[\\]\[|\{[A-Z]+\}|--why|redrive|discard", text), text
 
 
 def test_commands_have_json_output() -> None:
