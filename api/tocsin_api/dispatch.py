@@ -160,7 +160,8 @@ class RequestId:
         if scope["path"].startswith("/v1/v1/"):
             scope["path"] = scope["path"].removeprefix("/v1")
         # An encoded slash is part of an ID and must not separate path segments.
-        if b"%2f" in (raw := scope.get("raw_path") or b"").lower():
+        raw = (scope.get("raw_path") or b"").partition(b"?")[0]  # Starlette's older TestClient adds the query
+        if b"%2f" in raw.lower():
             scope["path"] = unquote(re.sub(SLASH, quote(SLASH), raw.decode("ascii"), flags=re.IGNORECASE))
 
         async def send_with_headers(message: Message) -> None:

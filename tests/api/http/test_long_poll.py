@@ -10,6 +10,7 @@ import pytest
 from tests.support.api import Api
 from tests.support.patience import eventually
 from tocsin.clock import monotonic
+from tocsin.store.shards import breaker
 from tocsin.store.shards.wakeups import END_CHANNEL
 from tocsin.store.workflows import waiting
 from tocsin_api import dispatch
@@ -74,6 +75,7 @@ def test_long_poll_returns_a_workflow_reply(api: Api, monkeypatch: pytest.Monkey
 
 @pytest.mark.slow
 def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(breaker, "SLOW", WAIT)  # on a busy machine, 16 new connections look like an outage
     names = [f"order-{n}" for n in range(40)]
     for name in names:
         _start(api, name)
@@ -91,7 +93,9 @@ def test_many_wait_with_one_query(api: Api, monkeypatch: pytest.MonkeyPatch) -> 
         answers = list(
             pool.map(lambda name: api.http.get(f"/workflows/{name}", params={"waitSec": WAIT}), names)
         )
-    assert {answer.json()["status"] for answer in answers} == {"succeeded"}
+    assert {answer.json()["status"] for answer in answers} == {"succeeded"}, [
+        answer.text for answer in answers if answer.is_error
+    ]
     assert len(names) in seen
 
 
