@@ -101,9 +101,11 @@ def _copy_jobs(url: str, definition: str, spec_id: int, due: datetime, numbers: 
 
 
 def _sample(conn: psycopg.Connection[Any], columns: str, table: str) -> list[Any]:
-    """Return the rows of random pages of a table, about 10,000."""
+    """Return about 10,000 rows from random pages of a table, without the stand's old runs, which have no job."""
     percent = "SELECT least(100, 1e6 / reltuples) FROM pg_class WHERE relname = %s"
-    return conn.execute(f"SELECT {columns} FROM {table} TABLESAMPLE SYSTEM (({percent}))", [table]).fetchall()
+    sample = f"SELECT {columns} FROM {table} TABLESAMPLE SYSTEM (({percent}))"
+    has_job = "(partition_id, job_id) IN (SELECT partition_id, job_id FROM jobs)"
+    return conn.execute(f"{sample} WHERE {has_job}", [table]).fetchall()
 
 
 def start_workflows(http: httpx.Client, count: int) -> list[str]:
