@@ -40,8 +40,9 @@ class Cluster:
     def __init__(self, platform: Platform, relay: Relay, directory: Path) -> None:
         self.platform, self.relay = platform, relay
         ports = [reserve_port(), reserve_port()]
-        platform.node(TOCSIN_METRICS=f"127.0.0.1:{ports[0]}")
+        # The worker is first: a node would report that there is none until its next count.
         self.worker = platform.worker(TOCSIN_METRICS=f"127.0.0.1:{ports[1]}", **workflow_load.environment())
+        platform.node(TOCSIN_METRICS=f"127.0.0.1:{ports[0]}")
         targets = [f"127.0.0.1:{port}" for port in ports] + [f"{platform.client.base_url.netloc.decode()}"]
         rules = _quick((ROOT / "ops/prometheus/alerts.yml").read_text())
         self.prometheus = Prometheus(directory / "prometheus", targets, rules)
