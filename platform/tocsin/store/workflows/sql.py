@@ -35,6 +35,7 @@ ORDER BY k.n, e.number
 # Index: workflow_inbox_pkey, then runs_pkey and run_outputs_pkey of the scheduled day. The output of an activity is stored
 # with its run. A reset comes first, because the worker must know it before it replays the history. Requests to cancel or
 # pause are in every page. Only a failed activity has a retry policy here, and only one that has begun is bound by it.
+# Without `OFFSET 0`, PostgreSQL 18 plans to read all runs of a day that is still small.
 INBOX = """
 SELECT k.n, i.kind, i.item, i.at, i.data,
        CASE WHEN i.kind = 'activity_ended' AND a.status <> 'succeeded'
@@ -48,12 +49,16 @@ CROSS JOIN LATERAL (
       AND i.answer IS NULL
     ORDER BY i.kind NOT IN ('reset', 'repair', 'cancel', 'pause'), i.at, i.kind, i.item LIMIT k.items
 ) i
-LEFT JOIN runs a ON i.kind IN ('activity_ended', 'child_ended') AND a.partition_id = i.partition_id
-     AND a.job_id = own_job_id(i.partition_id, i.job_id, i.scheduled_at)
-     AND a.scheduled_at = i.scheduled_at + CASE WHEN i.kind LIKE '%%_ended' THEN i.item::int8 END * interval '1 microsecond'
-     AND ON_DAYS(a.scheduled_at)
-LEFT JOIN run_outputs o ON o.partition_id = a.partition_id AND o.job_id = a.job_id AND o.scheduled_at = a.scheduled_at
-     AND o.attempt = a.attempt AND ON_DAYS(o.scheduled_at)
+LEFT JOIN LATERAL (
+    SELECT * FROM runs a WHERE i.kind IN ('activity_ended', 'child_ended') AND a.partition_id = i.partition_id
+      AND a.job_id = own_job_id(i.partition_id, i.job_id, i.scheduled_at)
+      AND a.scheduled_at = i.scheduled_at + CASE WHEN i.kind LIKE '%%_ended' THEN i.item::int8 END * interval '1 microsecond'
+      AND ON_DAYS(a.scheduled_at) OFFSET 0
+) a ON true
+LEFT JOIN LATERAL (
+    SELECT * FROM run_outputs o WHERE o.partition_id = a.partition_id AND o.job_id = a.job_id
+      AND o.scheduled_at = a.scheduled_at AND o.attempt = a.attempt AND ON_DAYS(o.scheduled_at) OFFSET 0
+) o ON true
 ORDER BY k.n, i.kind NOT IN ('reset', 'repair'), i.at, i.kind, i.item
 """
 
