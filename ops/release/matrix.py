@@ -89,7 +89,11 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(*install, "--override", pins, f"{wheel}[test]", *versions.test_packages)
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
-        env |= {"TEST_RABBITMQ": str(rabbitmq), "PATH": f"{conda / 'bin'}{os.pathsep}{env['PATH']}"}
+        erlang = conda / "lib/erlang/bin"  # conda's own `bin` lacks erl_call
+        env |= {
+            "TEST_RABBITMQ": str(rabbitmq),
+            "PATH": os.pathsep.join([str(conda / "bin"), str(erlang), env["PATH"]]),
+        }
     tests = [f"tests/{name}" for name in TESTS]
     tests += [f"--deselect={name}" if "::" in name else f"--ignore={name}" for name in versions.deselected]
     tests.append("-Wdefault")  # other versions of libraries have other deprecations
