@@ -65,9 +65,9 @@ def _load(name: str) -> Values:
 def sealed(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     """Return arguments in the form that is sent. Raises NotJsonError, a ValueError."""
     from tocsin.workflows.codec import each
-    from tocsin.workflows.data import to_json
+    from tocsin.workflows.data import pack_untyped
 
-    return each({"args": to_json(list(args)), "kwargs": to_json(dict(kwargs))}, codec().seal)
+    return each(pack_untyped(args, kwargs), codec().seal)
 
 
 def message(name: str | Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:

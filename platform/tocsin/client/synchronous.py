@@ -112,11 +112,7 @@ class Client:
 
         `waits`: seconds that the server may take in addition to the timeout.
         """
-        all_headers = {name.lower(): value for name, value in (headers or {}).items()}
-        if body is not None:
-            all_headers.setdefault("content-type", "application/json")
-        if method in {"POST", "PATCH"}:
-            all_headers.setdefault("idempotency-key", str(uuid.uuid4()))
+        all_headers = wire.request_headers(method, body, headers or {})
         query = wire.without_empty(params or {}) or None  # an empty query would remove the query of the path
         timeout = self._timeout + waits
         name, patience = f"{method} {self.server}{path}", wire.Patience(self._patience)

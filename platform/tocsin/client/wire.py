@@ -8,7 +8,9 @@ patience: for a server that is unreachable, overloaded, or asks the client to wa
 from __future__ import annotations
 
 import json
+import math
 import random
+import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -172,9 +174,29 @@ def raise_if_final(error: RefusedError | UnreachableError, over: bool) -> None:
         raise error
 
 
+def request_headers(method: str, body: object, given: Mapping[str, str]) -> dict[str, str]:
+    """Return the headers of a request. Raises ValueError for an invalid one, which httpx reports as an outage."""
+    for name, value in given.items():
+        if isinstance(value, str) and not (
+            value.isascii() and value.isprintable() and value == value.strip()
+        ):
+            raise ValueError(
+                f"the header {name} is not valid: use printable ASCII without spaces at its ends"
+            )
+    headers = {} if body is None else {"content-type": "application/json"}
+    if method in {"POST", "PATCH"}:
+        headers["idempotency-key"] = str(uuid.uuid4())
+    return headers | {name.lower(): value for name, value in given.items()}
+
+
 def encode(body: object) -> bytes:
     """Return a body as it is sent. httpx before 0.28 would write a longer one, and would allow NaN."""
-    return json.dumps(body, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    try:
+        return json.dumps(body, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    except ValueError as error:
+        if str(error).startswith("Out of range") and (problem := find_non_json(body)):
+            raise ValueError(problem) from error
+        raise
 
 
 def check_json(bodies: Iterable[object]) -> None:
@@ -191,6 +213,8 @@ def check_json(bodies: Iterable[object]) -> None:
 
 def find_non_json(value: object, path: str = "") -> str | None:
     """Return the place and the type of the first value that JSON cannot represent; None if there is none."""
+    if isinstance(value, float) and not math.isfinite(value):
+        return f"{path or 'the value'} is {value}, which JSON cannot represent: pass None or a text"
     if value is None or isinstance(value, str | int | float):
         return None
     if isinstance(value, dict | list | tuple):

@@ -50,6 +50,15 @@ def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str,
     return {"args": list(bound.args), "kwargs": bound.kwargs}
 
 
+def pack_untyped(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
+    """Return the arguments of a call by name as plain JSON. Raises NotJsonError."""
+    values = {"args": to_json(list(args)), "kwargs": to_json(dict(kwargs))}
+    if chapter_rules.get().refuses_lost_parts:
+        for name, value in (*enumerate(args, 1), *kwargs.items()):
+            _refuse_secrets(value, f"argument {name}")
+    return values
+
+
 def pack_result(function: Callable[..., Any], result: Any, *, is_public: bool = True) -> Any:
     """Return the result of a function as JSON. Raises NotJsonError.
 
@@ -121,7 +130,7 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
         if shape_of(declared, type(value)) is None:  # has no other form, and an iterator is used up
             raise
         change = ""
-    if change is None:
+    if change is None and (is_public or not _has_zero_byte(value, plain)):
         return plain
     try:
         tagged = round_trip.tagged(value, declared, is_public)
@@ -136,6 +145,15 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
     if change is None:
         return tagged
     raise NotJsonError(f"{place}{change}: change its type, or the validator or serializer that alters it")
+
+
+def _has_zero_byte(value: Any, plain: Any) -> bool:
+    """Return whether `bytes` have become a text with U+0000, which the API refuses."""
+    return (
+        chapter_rules.get().tags_zero_bytes
+        and "\\u0000" in json.dumps(plain)
+        and any(isinstance(part, bytes) and 0 in part for part in objects_in(value))
+    )
 
 
 def _is_json(value: Any) -> bool:

@@ -135,7 +135,7 @@ def call(function: Function, values: data.Values) -> Any:
 def pack(message: str | Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     """Return name and arguments of a message as JSON. Raises TypeError if they do not fit its declaration."""
     if isinstance(message, str):
-        return {"name": message, "args": data.to_json(list(args)), "kwargs": data.to_json(dict(kwargs))}
+        return {"name": message, **data.pack_untyped(args, kwargs)}
     method = _bound(message)
     return {"name": method.__name__, **data.pack(method, args, kwargs)}
 

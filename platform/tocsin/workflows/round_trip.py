@@ -18,6 +18,7 @@ import base64
 import dataclasses
 import inspect
 import json
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
@@ -30,7 +31,16 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.plain_json import ATOMS, key_text, loss, quoted, sort_key, to_json, to_lossy_json
+from tocsin.workflows.plain_json import (
+    ATOMS,
+    key_text,
+    loss,
+    objects_in,
+    quoted,
+    sort_key,
+    to_json,
+    to_lossy_json,
+)
 from tocsin.workflows.rules import chapter_rules
 
 CLASS, VALUE = "tocsin/class", "tocsin/value"
@@ -88,7 +98,7 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
         )
     shape = shape_of(declared, type(sent))
     if shape is None:
-        return _loss(sent, received)
+        return _loss(sent, received) or (_lost_subclass(sent, received) if declared.alternatives else None)
     if shape.kind == "scalar" and isinstance(sent, SECRETS):
         return None
     received_shape = shape if type(received) is type(sent) else shape_of(declared, type(received))
@@ -166,6 +176,21 @@ def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> 
 
 def _loss(sent: Any, received: Any) -> str | None:
     return (reason := loss(sent, received)) and f" is not valid JSON ({reason})"
+
+
+def _lost_subclass(sent: Any, received: Any) -> str | None:
+    """Describe a record that becomes its base class because the value around it is converted."""
+    if type(sent) in ATOMS or not chapter_rules.get().refuses_lost_parts:
+        return None
+    before, after = (Counter(map(type, objects_in(value))) for value in (sent, received))
+    gained = after - before
+    for cls in before - after:
+        for base in cls.__mro__:
+            if base in gained and is_record(base):
+                return (
+                    f" is not of the annotated type, so its {cls.__name__} would arrive as a {base.__name__}"
+                )
+    return None
 
 
 def _is_equal(first: Any, second: Any) -> bool:

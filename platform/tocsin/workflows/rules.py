@@ -42,7 +42,8 @@ class Rules:
         self.holds_messages_in_cleanup = since_4  # a chapter receives messages after `continue_as_new`
         self.accepts_narrowed_values = since_4  # a value that its validator narrows to a subclass is refused
 
-        self.refuses_lost_parts = since_5  # the keys 1 and "1" merge; a nested NaN or secret may be lost
+        self.refuses_lost_parts = since_5  # keys such as 1 and "1", NaN, secrets or subclasses get lost
+        self.tags_zero_bytes = since_5  # all `bytes` that are UTF-8 are stored as text
 
 
 _numbered = cache(Rules)

@@ -5,10 +5,12 @@ from __future__ import annotations
 from datetime import date, datetime
 
 import pytest
+from pydantic import SecretStr
 
 from tests.support.api import TASK, Api
 from tocsin import Client, activity, workflow
 from tocsin.client import RefusedError
+from tocsin.workflows.errors import NotJsonError
 
 
 @pytest.fixture
@@ -42,6 +44,33 @@ def test_start_names_its_keyword(client: Client, options, name: str, pointer: st
 def test_generated_id_is_blamed_on_the_workflow(client: Client) -> None:
     with pytest.raises(RefusedError, match=r"\]: workflow: "):
         client.start_workflow("no good")
+
+
+def test_secret_is_refused_in_a_call_by_name(client: Client) -> None:
+    with pytest.raises(NotJsonError, match="argument 1 contains a SecretStr"):
+        client.start_workflow("shop.pay", SecretStr("key"))
+    handle = client.start_workflow("shop.pay")
+    with pytest.raises(NotJsonError, match="argument login contains a SecretStr"):
+        handle.signal("approve", login={"password": SecretStr("key")})
+
+
+def test_nan_is_refused_with_its_field(client: Client) -> None:
+    with pytest.raises(ValueError, match=r"args\[0\] is nan"):
+        client.request("POST", "/workflows", {"args": [float("nan")]})
+
+
+@pytest.mark.parametrize("key", ["a ", "a\n", "schlüssel"])
+def test_invalid_header_is_named(client: Client, key: str) -> None:
+    with pytest.raises(ValueError, match="the header Idempotency-Key is not valid"):
+        client.request("POST", "/jobs/name:nightly/runs", headers={"Idempotency-Key": key})
+
+
+def test_own_idempotency_key_replaces_the_generated_one(client: Client) -> None:
+    replies = [
+        client.request("POST", "/jobs/name:nightly/runs", headers={name: "a"})
+        for name in ("Idempotency-Key", "idempotency-key")
+    ]
+    assert replies[0].body["runId"] == replies[1].body["runId"]
 
 
 def test_advice_names_the_keyword(client: Client) -> None:

@@ -35,7 +35,7 @@ from pydantic import (
 )
 
 from tests.platform.workflows.generated_types import TYPES, Colour, Size
-from tocsin import activity, workflow
+from tocsin import activity, json_body, workflow
 from tocsin.workflows import data
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.rules import Rules, chapter_rules
@@ -393,6 +393,27 @@ def test_value_under_a_converted_key_keeps_its_class(key_type: Any, key: Any) ->
     assert list(data.result_of(function, data.pack_result(function, {key: tally})).values()) == [tally]
     with rules(4):
         assert list(read(annotation, stored(annotation, {key: tally})).values()) == [Tally({})]
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+
+
+def test_converted_value_loses_no_subclass() -> None:
+    signed, plain = SignedTally({}, "ops"), Tally({})
+    for value in ({"items": [plain, signed]}, Page[SignedTally](items=[signed])):
+        with pytest.raises(NotJsonError, match="its SignedTally would arrive as a Tally"):
+            stored(Page[Tally], value)
+        with rules(4):
+            assert read(Page[Tally], stored(Page[Tally], value)).items[-1] == plain
+    assert read(Page[Tally], stored(Page[Tally], {"items": [plain, plain]})).items == [plain, plain]
+
+
+def test_zero_byte_is_stored_in_a_form_that_the_api_accepts() -> None:
+    form = json_body.loads(json.dumps(stored(list[bytes], [b"a\0"])).encode())
+    assert read(list[bytes], form) == [b"a\0"]
+    with rules(4):
+        assert stored(bytes, b"a\0") == "a\0"
 
 
 class Measurement(BaseModel):
