@@ -179,7 +179,7 @@ class Model:
 
     def repair(self, run):
         self.redrive(run)
-        run.key = self.now
+        run.key, self.permit = self.now, None if self.permit is run else self.permit  # a new run has no permit
 
     def cancel(self, run):
         run.last.is_cancelled, run.released = True, None
