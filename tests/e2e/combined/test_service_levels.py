@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, SECOND, START, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, SECOND, START, WORKFLOW, Deployment
 from tocsin.store.service_levels import checks
 from tocsin.store.shards import connect
 from tocsin.store.triggers import firing
@@ -112,6 +112,17 @@ def test_backfilled_times_of_a_pause_stay_excused(tocsin: Deployment) -> None:
     tocsin.on("sync", "POST", "/resume")
     tocsin.settle()
     assert tocsin.level("sync") == [(0, 0, 2)]
+
+
+@pytest.mark.parametrize("fields", [{}, {"task": WORKFLOW}], ids=["http", "workflow"])
+def test_held_run_stays_excused_when_it_is_cancelled(tocsin: Deployment, fields: Any) -> None:
+    tocsin.job("sync", "0 2 * * *", serviceLevel=LEVEL, pool="nobody", **fields)
+    tocsin.at(TWO + SECOND)
+    tocsin.on("sync", "POST", "/pause")
+    tocsin.at(TWO + HOUR)
+    tocsin.request("POST", f"/runs/{tocsin.run_id('sync', TWO)}/cancel")
+    tocsin.at(DEADLINE + MINUTE)
+    assert (tocsin.statuses("sync"), tocsin.level("sync")) == (["cancelled"], [(0, 0, 1)])
 
 
 def maintain(tocsin: Deployment, begin: datetime, end: datetime) -> None:

@@ -37,6 +37,8 @@ SELECT DISTINCT ON (began_at) * FROM (
     UNION ALL SELECT halted_at, NULL, halt_reason FROM shard_identity
 ) w WHERE began_at IS NOT NULL AND coalesce(ended_at, 'infinity') > {since} ORDER BY began_at, reason
 """
+# Entry for a run that its job's pause has held until now.
+PAUSE_WAIT = "jsonb_build_object('wait', 'unknown', 'paused', true, 'until', clock_timestamp())"
 
 
 def wait(cause: str, until: str, when: str = "true") -> str:

@@ -4,6 +4,7 @@ The function `drop_runs` of the database does the same for the activities and ch
 """
 
 from tocsin.model.status import NOT_STOPPED
+from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.overlap_queue import REPEATS_FAILURE
 
 _RUNS = """partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = ANY(%(times)s::timestamptz[])
@@ -11,8 +12,9 @@ _RUNS = """partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = 
 
 # Index: runs_pkey of the scheduled days. For locked live runs that end without a worker.
 CANCEL = f"""
-UPDATE runs SET status = 'cancelled', reason = %(reason)s, cancel_requested = true, finished_at = (SELECT clock_timestamp()),
+UPDATE runs r SET status = 'cancelled', reason = %(reason)s, cancel_requested = true, finished_at = (SELECT clock_timestamp()),
        error = %(error)s::text || CASE WHEN suspension = 'callback' OR poll_url IS NOT NULL THEN '; {NOT_STOPPED}' ELSE '' END,
+       account = CASE WHEN reason = 'job_paused' THEN {accounts.appended(accounts.PAUSE_WAIT)} ELSE account END,
        lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, sent_secrets = NULL, suspension = NULL
 WHERE {_RUNS} AND finished_at IS NULL
 """

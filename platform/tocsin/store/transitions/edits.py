@@ -124,7 +124,6 @@ FROM stopped r WHERE {_THAT_RUN}
 RETURNING x.job_id, x.scheduled_at, r.namespace, x.task_kind
 """
 
-_PAUSE_WAIT = "jsonb_build_object('wait', 'unknown', 'paused', true, 'until', clock_timestamp())"
 # Index: triggers_job, runs_pkey. Cost: the held runs of these jobs.
 # Under an overlap policy the runs wait for their turns, so that the policy drops none; `overlap_queue` must follow.
 RESUME = f"""
@@ -138,7 +137,7 @@ WITH resumed AS MATERIALIZED (
     DELETE FROM triggers t USING resumed k WHERE t.ctid = k.row AND t.partition_id = k.partition_id
 ), released AS (
     UPDATE runs r SET status = CASE WHEN r.limited THEN 'waiting' ELSE r.status END, reason = NULL,
-           account = {accounts.appended(_PAUSE_WAIT)}
+           account = {accounts.appended(accounts.PAUSE_WAIT)}
     FROM resumed k
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
       AND ON_DAYS(r.scheduled_at) AND r.reason = 'job_paused'
