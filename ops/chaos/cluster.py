@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import sys
+import threading
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -18,6 +21,7 @@ from urllib.parse import urlsplit
 
 import psycopg
 
+from chaos.history import Fault
 from chaos.servers import AUDIT, Postgres, Rabbits
 from tests.support.processes import Process
 from tests.support.receiver import Receiver
@@ -88,6 +92,7 @@ class Cluster:
         self.directory, self.shape, self.mutant = directory, shape, mutant
         self._more = more
         self._crash = crash or {}  # member → the crash point at which its first process dies
+        self.crashes: list[Fault] = []  # deaths at these points
         self._stack = ExitStack()
         self.members: dict[str, Member] = {}
         self.databases: list[Postgres] = []
@@ -157,10 +162,16 @@ class Cluster:
         )
         timing = FAST if self.shape.short_leases else {}
         member.process = Process(command, env={**timing, **member.env}, name=member.name)
-        member.env.pop("TOCSIN_CRASH_AT", None)  # only this process crashes, not its replacement
+        if member.env.pop("TOCSIN_CRASH_AT", None):  # only this process crashes, not its replacement
+            threading.Thread(target=self._record_crash, args=(member, member.process), daemon=True).start()
         self._stack.callback(member.process.stop, timeout=5)
         if wait:
             self.wait_ready(member)
+
+    def _record_crash(self, member: Member, process: Process) -> None:
+        if process.wait(timeout=3600) == -signal.SIGKILL:
+            now = time.time()
+            self.crashes.append(Fault(kind=f"kill-{member.role}", target=member.name, start=now, end=now))
 
     def wait_ready(self, member: Member) -> None:
         match = member.alive.wait_for_line(_READY[member.role], timeout=90)

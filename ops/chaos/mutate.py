@@ -21,7 +21,7 @@ from chaos.evidence import explain
 from chaos.trial import Options, run
 
 _SMALL = Shape(nodes=2, workers=1, databases=1, rabbits=1, zookeepers=1)
-_DIES = {"beat0": "after-commit-before-publish:40"}
+_DIES = {"beat0": "after-commit-before-publish:15"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

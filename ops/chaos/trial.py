@@ -96,7 +96,7 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
     paused_at = time.time()
     overdue = _wait_quiet(cluster, options.quiet)
     idle_at = time.time()
-    history = _read(cluster, workload, injected, overdue, began)
+    history = _read(cluster, workload, [*injected, *cluster.crashes], overdue, began)
     figures = {
         "seed": options.seed,
         "faults": [fault.kind for fault in injected],
