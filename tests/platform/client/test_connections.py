@@ -266,7 +266,7 @@ def test_cookie_reaches_the_requests_of_all_connections(server: Server, connect:
 
 
 def test_a_line_break_cannot_add_a_header(server: Server, connect: Any) -> None:
-    with pytest.raises(UnreachableError):
+    with pytest.raises(ValueError, match="the header if-match is not valid"):
         connect(server.url)("GET", "/jobs", headers={"if-match": "1\r\ntocsin-team: other"})
     assert server.requests == []
 
