@@ -90,7 +90,11 @@ class World:
 
     def set_run(self, asked: Asked, assignments: str) -> None:
         """Move times of a run, so that no test has to wait."""
-        self.db.execute(f"UPDATE runs SET {assignments} WHERE scheduled_at = %s", (asked[1],))
+        job, at = asked
+        cursor = self.db.execute(
+            f"UPDATE runs SET {assignments} WHERE job_id = %s AND scheduled_at = %s", (job[4:], at)
+        )
+        assert cursor.rowcount == 1
 
     def older(self, job: str, ago: timedelta) -> None:
         """Backdate the job's creation and last change."""

@@ -264,7 +264,9 @@ def _excluded(world: World) -> Asked:
     at = world.now().replace(second=0) - MINUTE
     days = f"{at:%F}..{at + timedelta(days=2):%F}"
     job = world.job(schedule={"cron": "* * * * *", "except": {"dates": [days]}})
-    world.db.execute("UPDATE triggers SET scheduled_at = %s, fire_at = %s", (at, at))
+    world.db.execute(
+        "UPDATE triggers SET scheduled_at = %s, fire_at = %s WHERE job_id = %s", (at, at, job[4:])
+    )
     world.fire()
     return job, at
 
