@@ -20,7 +20,7 @@ from typing import Any
 from pydantic import PydanticUserError, TypeAdapter, ValidationError
 
 from tocsin.workflows import round_trip
-from tocsin.workflows.declared import MAX_CACHED, Declared, declared_by, shape_of
+from tocsin.workflows.declared import MAX_CACHED, Declared, declared_by
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.plain_json import field_values, is_simple, objects_in, sort_key, to_lossy_json
 from tocsin.workflows.plain_json import fresh as fresh
@@ -98,7 +98,10 @@ def _write(signature: Signature, name: str, value: Any, is_public: bool) -> Any:
     place = "the result" if name == "return" else f"argument {name}"
     annotation = signature.types.get(name, Any)
     if annotation is Any:
-        plain = to_json(value)
+        try:
+            plain = to_json(value)
+        except NotJsonError as error:
+            raise _with_place(error, place) from None
         if name in signature.unresolved and not is_public and not all(map(_is_json, objects_in(value))):
             raise NotJsonError(
                 f"{place} would arrive as plain JSON, because its annotation cannot be resolved "
@@ -121,13 +124,16 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
     """Return the plain or else the tagged form. Raises NotJsonError, and the errors of reading the tagged form."""
 
     def change_by(form: Any) -> str | None:
-        return round_trip.difference(value, _validated(declared, fresh(form)), declared, is_public)
+        read = _validated_result if is_public else _validated
+        return round_trip.difference(value, read(declared, fresh(form)), declared, is_public)
 
     try:
         plain = to_lossy_json(value, None if is_public else round_trip.unset_fields(value, declared))
         change = change_by(plain)
-    except ValueError:
-        if shape_of(declared, type(value)) is None:  # has no other form, and an iterator is used up
+    except ValueError as error:
+        if round_trip.shape_for(value, declared) is None:  # has no other form, and an iterator is used up
+            if isinstance(error, NotJsonError):
+                raise _with_place(error, place) from None
             raise
         change = ""
     if change is None and (is_public or not _has_zero_byte(value, plain)):
@@ -137,14 +143,16 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
         change = change_by(tagged)
     except Exception as error:
         if not change:
-            if isinstance(error, NotJsonError) and chapter_rules.get().refuses_lost_parts:
-                raise NotJsonError(
-                    f"{place}{round_trip.path_without_json(value, declared)}: {error}"
-                ) from None
+            if isinstance(error, NotJsonError):
+                raise _with_place(error, place + round_trip.path_without_json(value, declared)) from None
             raise
     if change is None:
         return tagged
     raise NotJsonError(f"{place}{change}: change its type, or the validator or serializer that alters it")
+
+
+def _with_place(error: NotJsonError, place: str) -> NotJsonError:
+    return NotJsonError(f"{place}: {error}") if chapter_rules.get().names_refused_value else error
 
 
 def _has_zero_byte(value: Any, plain: Any) -> bool:
@@ -244,7 +252,7 @@ def result_of(function: Callable[..., Any], value: Any) -> Any:
     types = signature.resolved if signature.unresolved and round_trip.has_tags(value) else signature.types
     annotation = types.get("return", Any)
     try:
-        return _ordered(annotation, _validated(declared_by(annotation), value))
+        return _ordered(annotation, _validated_result(declared_by(annotation), value))
     except ValidationError as error:
         raise _invalid(error, "result") from None
 
@@ -281,6 +289,16 @@ def _validated(declared: Declared, value: Any) -> Any:
             return declared.adapter.validate_json(json.dumps(value, default=str))
         except ValidationError as json_error:
             raise min(error, json_error, key=ValidationError.error_count) from None
+
+
+def _validated_result(declared: Declared, value: Any) -> Any:
+    """Return what `_validated` does, also for a public result, which has no tag for numbers as keys."""
+    try:
+        return _validated(declared, value)
+    except ValidationError:
+        if round_trip.has_tags(value) or (restored := round_trip.restored(value, declared)) == value:
+            raise
+    return _validated(declared, restored)
 
 
 def _accepts(adapter: TypeAdapter[Any], value: Any) -> bool:

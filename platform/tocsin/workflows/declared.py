@@ -51,6 +51,21 @@ class Declared:
         except PydanticUserError:  # models have their own configuration
             return TypeAdapter(annotation)
 
+    @cached_property
+    def literal_numbers(self) -> dict[str, int]:
+        """Numbers of a `Literal` by their texts, if no other class is declared."""
+        annotations = self.alternatives[int] if self.alternatives.keys() == {int} else []
+        return {str(number): number for annotation in annotations for number in get_args(annotation)}
+
+    def parametrized(self, generic: type) -> type:
+        """Return `Page[Line]` for the model `Page` if only that is declared; otherwise the class itself."""
+        classes = [
+            cls
+            for cls in self.alternatives
+            if getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") is generic
+        ]
+        return classes[0] if len(classes) == 1 else generic
+
     def narrowed(self, record: Any, subclass: type) -> Any:
         """Return a record as a `subclass` if the validators of this position make it one; otherwise unchanged."""
         for annotation in self._annotations:
@@ -88,7 +103,7 @@ def _alternatives(annotation: Any, is_validated: bool) -> Iterator[tuple[type, A
         for member in args:
             yield from _alternatives(member, is_validated)
     elif origin is Literal:
-        yield from dict.fromkeys((type(value), type(value)) for value in args)
+        yield from dict.fromkeys((cls, annotation if cls is int else cls) for cls in map(type, args))
     elif isinstance(annotation, typing.NewType):
         yield from _alternatives(annotation.__supertype__, is_validated)
     elif type(origin or annotation).__name__ == "TypeAliasType":  # of typing or of typing_extensions
@@ -133,6 +148,7 @@ class Shape:
     keys: Declared
     defaults: dict[str, Any]  # of the model's fields that are omitted while they are unset
     excluded: frozenset[str]  # fields that the model never writes
+    json_fields: dict[str, Any]  # annotations of the fields that the model parses from a JSON text
 
     def part(self, key: Any) -> Declared:
         """Return the declaration of the part with this name, key or index."""
@@ -167,6 +183,11 @@ def _shape_of(declared: Declared, actual: type) -> Shape | None:
             if _has_constant_default(field)
         },
         excluded=frozenset(name for name, field in fields.items() if field.exclude),
+        json_fields={
+            name: annotation
+            for name, field in fields.items()
+            if _parses_json(annotation := field.rebuild_annotation())
+        },
     )
 
 
@@ -214,6 +235,13 @@ def _parts(cls: type, annotation: Any) -> tuple[dict[Any, Any], Any, Any]:
         return dict(enumerate(args)), Any, Any
     members = args[0] if args else Any
     return {}, members, members
+
+
+def _parses_json(annotation: Any) -> bool:
+    """Return whether an annotation, or a member of its union, is pydantic's `Json`."""
+    if get_origin(annotation) in (Annotated, Union, UnionType):
+        return any(map(_parses_json, get_args(annotation)))
+    return annotation is pydantic.Json or type(annotation) is pydantic.Json
 
 
 def _has_constant_default(field: Any) -> bool:

@@ -47,6 +47,14 @@ CLASS, VALUE = "tocsin/class", "tocsin/value"
 SECRETS = (SecretStr, SecretBytes, Secret)
 
 
+def shape_for(value: Any, declared: Declared) -> Shape | None:
+    """Return the shape of a value that is sent; None if the value is converted."""
+    shape = shape_of(declared, type(value))
+    if shape is None and isinstance(value, BaseModel) and chapter_rules.get().infers_type_arguments:
+        return shape_of(declared, declared.parametrized(type(value)))
+    return shape
+
+
 def fields_of(record: Any) -> dict[str, Any]:
     """Return the fields of a model or a dataclass by name."""
     if isinstance(record, BaseModel):
@@ -74,7 +82,7 @@ def _unset(record: Any, shape: Shape) -> list[str]:
 
 def unset_fields(value: Any, declared: Declared) -> dict[Any, Any] | None:
     """Return the unset fields of all declared models in a value, as `exclude` for pydantic."""
-    shape = None if type(value) in ATOMS else shape_of(declared, type(value))
+    shape = None if type(value) in ATOMS else shape_for(value, declared)
     if shape is None or shape.kind in ("scalar", "set"):
         return None
     exclude: dict[Any, Any] = {
@@ -96,7 +104,7 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
         sent = (
             declared.narrowed(sent, type(received)) if chapter_rules.get().accepts_narrowed_values else sent
         )
-    shape = shape_of(declared, type(sent))
+    shape = shape_for(sent, declared)
     if shape is None:
         return _loss(sent, received) or (_lost_subclass(sent, received) if declared.alternatives else None)
     if shape.kind == "scalar" and isinstance(sent, SECRETS):
@@ -215,7 +223,7 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, is_key: bool = Fa
 
     All parts of keys and of members of sets are tagged, because they are hashed before they are validated.
     """
-    shape = None if type(value) in ATOMS else shape_of(declared, type(value))
+    shape = None if type(value) in ATOMS else shape_for(value, declared)
     if shape is None:
         return to_json(value)
     needs_tag = is_key or declared.is_union
@@ -253,7 +261,7 @@ def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]
     if dataclasses.is_dataclass(record):
         omitted |= {field.name for field in dataclasses.fields(record) if not field.init}
     fields = {
-        name: tagged(part, shape.part(name), is_public=False)
+        name: _tagged_field(name, part, shape)
         for name, part in fields_of(record).items()
         if name not in omitted
     }
@@ -264,9 +272,18 @@ def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]
     return {CLASS: shape.cls.__name__, **fields}
 
 
+def _tagged_field(name: str, value: Any, shape: Shape) -> Any:
+    if name in shape.json_fields and chapter_rules.get().writes_json_fields:
+        adapter = declared_by(shape.json_fields[name]).adapter
+        return to_json(
+            adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings=False)
+        )
+    return tagged(value, shape.part(name), is_public=False)
+
+
 def path_without_json(value: Any, declared: Declared) -> str:
     """Return the path of the first declared part for which `tagged` raises NotJsonError."""
-    shape = shape_of(declared, type(value))
+    shape = shape_for(value, declared)
     if shape is None or shape.kind in ("scalar", "set"):
         return ""
     for key, part in _entries(value, shape):
@@ -303,7 +320,9 @@ def restored(node: Any, declared: Declared) -> Any:
 
 def _restored_parts(node: Any, shape: Shape) -> Any:
     if isinstance(node, dict):
-        return {key: restored(part, shape.part(key)) for key, part in node.items()}
+        # pydantic converts the key "1" for `int`, but not for `Literal[1]`.
+        numbers = shape.keys.literal_numbers if chapter_rules.get().reads_number_keys else {}
+        return {numbers.get(key, key): restored(part, shape.part(key)) for key, part in node.items()}
     return [restored(part, shape.part(index)) for index, part in enumerate(node)]
 
 

@@ -44,6 +44,10 @@ class Rules:
 
         self.refuses_lost_parts = since_5  # keys such as 1 and "1", NaN, secrets or subclasses get lost
         self.tags_zero_bytes = since_5  # all `bytes` that are UTF-8 are stored as text
+        self.infers_type_arguments = since_5  # a `Page` for `Page[Line]` is converted, and often refused
+        self.reads_number_keys = since_5  # a workflow's result with the keys `Literal[1, 2]` cannot be read
+        self.writes_json_fields = since_5  # a model with a field of pydantic's type `Json` cannot be read
+        self.names_refused_value = since_5  # the error for a value without a JSON form lacks its place
 
 
 _numbered = cache(Rules)

@@ -27,6 +27,7 @@ from pydantic import (
     ConfigDict,
     Field,
     FutureDate,
+    Json,
     PlainSerializer,
     SecretStr,
     StrictInt,
@@ -407,6 +408,67 @@ def test_converted_value_loses_no_subclass() -> None:
         with rules(4):
             assert read(Page[Tally], stored(Page[Tally], value)).items[-1] == plain
     assert read(Page[Tally], stored(Page[Tally], {"items": [plain, plain]})).items == [plain, plain]
+
+
+def arrivals(annotation: Any, value: Any) -> list[Any]:
+    """Return a value as it arrives in an argument, an activity's result and a workflow's result."""
+    function = taking(annotation)
+    forms = [data.pack_result(function, value, is_public=is_public) for is_public in (False, True)]
+    results = [data.result_of(function, json.loads(json.dumps(form))) for form in forms]
+    return [read(annotation, stored(annotation, value)), *results]
+
+
+@pytest.mark.parametrize(
+    ("item_type", "item"),
+    [(Patch, Patch(kind="patch", id=UUID(int=7))), (Tally, SignedTally({}, "ops")), (bytes, b"\xff")],
+)
+def test_generic_model_needs_no_type_arguments_at_its_creation(item_type: Any, item: Any) -> None:
+    value, expected = Page(items=[item]), Page[item_type](items=[item])
+    assert arrivals(Page[item_type], value) == [expected] * 3
+    assert described(arrivals(list[Page[item_type] | None], [value])[0]) == described([expected])
+    with rules(4), pytest.raises(NotJsonError):
+        stored(Page[item_type], value)
+
+
+@pytest.mark.parametrize("payment", [Payment(5), CardPayment(5, "visa")])
+def test_result_with_literal_numbers_as_keys_is_a_readable_json_object(payment: Payment) -> None:
+    annotation, value = list[dict[Literal[-1, 2], Payment]], [{-1: payment}]
+    assert arrivals(annotation, value) == [value] * 3
+    assert data.pack_result(taking(annotation), value)[0]["-1"]["cents"] == 5
+    with rules(4), pytest.raises(ValueError, match="should be -1 or 2"):
+        arrivals(annotation, value)
+
+
+def test_text_key_that_looks_like_a_number_stays_a_text() -> None:
+    value = {"7": CardPayment(5, "visa")}
+    for key_type in (int | Annotated[str, AfterValidator(str.strip)], Literal[7] | str):
+        assert arrivals(dict[key_type, Payment], value) == [value] * 3
+
+
+class Webhook(BaseModel):
+    days: Json[list[date]]
+    body: Json
+    counts: Json[list[int]] | None
+
+
+@pytest.mark.parametrize(("body", "counts"), [('{"a": 1}', "[1]"), ('"7"', None), ("null", None)])
+def test_field_that_parses_json_arrives_unchanged(body: str, counts: str | None) -> None:
+    value = Webhook(days='["2027-01-02"]', body=body, counts=counts)
+    assert arrivals(Webhook, value) == [value] * 3
+    assert data.pack_result(taking(Webhook), value)["days"] == ["2027-01-02"]
+    with rules(4), pytest.raises(NotJsonError, match="JSON input should be string"):
+        stored(Webhook, value)
+
+
+@pytest.mark.parametrize("annotation", [Any, Payment])
+def test_refusal_of_an_undeclared_value_names_its_place(annotation: Any) -> None:
+    value = {"cents": math.nan}
+    with pytest.raises(NotJsonError, match=r"^argument value: \{'cents': nan\} is not valid JSON"):
+        stored(annotation, value)
+    with pytest.raises(NotJsonError, match=r"^the result: \{"):
+        data.pack_result(taking(annotation), value)
+    with rules(4), pytest.raises(NotJsonError, match=r"^\{"):
+        stored(annotation, value)
 
 
 def test_zero_byte_is_stored_in_a_form_that_the_api_accepts() -> None:
