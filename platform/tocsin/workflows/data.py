@@ -26,7 +26,7 @@ from tocsin.workflows.plain_json import field_values, is_simple, objects_in, sor
 from tocsin.workflows.plain_json import fresh as fresh
 from tocsin.workflows.plain_json import quoted as quoted
 from tocsin.workflows.plain_json import to_json as to_json
-from tocsin.workflows.rules import chapter_rules
+from tocsin.workflows.rules import CURRENT_RULES, chapter_rules
 from tocsin.workflows.signatures import UNRESOLVED_FIX, Signature, signature_of
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
@@ -252,7 +252,7 @@ def result_of(function: Callable[..., Any], value: Any) -> Any:
     types = signature.resolved if signature.unresolved and round_trip.has_tags(value) else signature.types
     annotation = types.get("return", Any)
     try:
-        return _ordered(annotation, _validated_result(declared_by(annotation), value))
+        return _received(annotation, value, _validated_result)
     except ValidationError as error:
         raise _invalid(error, "result") from None
 
@@ -264,16 +264,26 @@ def _invalid(error: ValidationError, name: str) -> ValueError:
 
 
 def _read(annotation: Any, value: Any) -> Any:
-    declared = declared_by(annotation)
     if isinstance(value, dict) and value.keys() == {TYPED}:
-        text = str(value[TYPED])
+        declared, text = declared_by(annotation), str(value[TYPED])
         has_decimals = any(part.get("type") == "decimal" for part in _schema_parts(declared))
         value = json.loads(text, parse_float=Decimal if has_decimals else float)
         if value is None and _accepts(declared.adapter, None):
             return None
         if annotation is not Any and not isinstance(value, list | dict) and _accepts(declared.adapter, text):
             return text
-    return _ordered(annotation, _validated(declared, value))
+    return _received(annotation, value, _validated)
+
+
+def _received(annotation: Any, value: Any, validate: Callable[[Declared, Any], Any]) -> Any:
+    """Return a stored value with its types. Tags are read by the current rules, which its sender may have used."""
+    if chapter_rules.get() is CURRENT_RULES or not round_trip.has_tags(value):
+        return _ordered(annotation, validate(declared_by(annotation), value))
+    token = chapter_rules.set(CURRENT_RULES)
+    try:
+        return _received(annotation, value, validate)
+    finally:
+        chapter_rules.reset(token)
 
 
 def _validated(declared: Declared, value: Any) -> Any:
@@ -292,7 +302,7 @@ def _validated(declared: Declared, value: Any) -> Any:
 
 
 def _validated_result(declared: Declared, value: Any) -> Any:
-    """Return what `_validated` does, also for a public result, which has no tag for numbers as keys."""
+    """Return what `_validated` does, also for a public result, which has no tag for a `Literal`."""
     try:
         return _validated(declared, value)
     except ValidationError:

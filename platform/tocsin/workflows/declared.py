@@ -10,16 +10,20 @@ import copy
 import dataclasses
 import typing
 from collections import abc, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from enum import Enum
 from functools import cached_property, lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import pydantic
 from pydantic import BaseModel, ConfigDict, PydanticUserError, StringConstraints, TypeAdapter
+
+from tocsin.workflows.generics import generic_origin, implied_by, substituted, substituted_fields
+from tocsin.workflows.rules import chapter_rules
 
 MAX_CACHED = 4096
 _DATETIMES = (pydantic.AwareDatetime, pydantic.PastDatetime, pydantic.FutureDatetime)
@@ -37,9 +41,12 @@ class Declared:
     def __init__(self, *annotations: Any, is_validated: bool = False) -> None:
         self._annotations, self.is_validated = annotations, is_validated
         self.alternatives: dict[type, list[Any]] = defaultdict(list)
+        self._literals: list[Any] = []
         for annotation in annotations:
             for cls, alternative in _alternatives(annotation, is_validated):
-                self.alternatives[cls].append(alternative)
+                is_literal = get_origin(alternative) is Literal
+                self.alternatives[cls].append(cls if is_literal else alternative)
+                self._literals += get_args(alternative) if is_literal else ()
         self.is_union = sum(len(same) for cls, same in self.alternatives.items() if cls is not NoneType) > 1
 
     @cached_property
@@ -54,17 +61,19 @@ class Declared:
     @cached_property
     def literal_numbers(self) -> dict[str, int]:
         """Numbers of a `Literal` by their texts, if no other class is declared."""
-        annotations = self.alternatives[int] if self.alternatives.keys() == {int} else []
-        return {str(number): number for annotation in annotations for number in get_args(annotation)}
+        return {str(number): number for number in self._literals} if self.alternatives.keys() == {int} else {}
 
-    def parametrized(self, generic: type) -> type:
-        """Return `Page[Line]` for the model `Page` if only that is declared; otherwise the class itself."""
-        classes = [
-            cls
-            for cls in self.alternatives
-            if getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") is generic
-        ]
-        return classes[0] if len(classes) == 1 else generic
+    @cached_property
+    def literal_members(self) -> list[Enum]:
+        """Members of enums in a `Literal` that pydantic does not recognize by their values."""
+        return [member for member in self._literals if isinstance(member, Enum) and member != member.value]
+
+    def parametrized(self, model: BaseModel) -> type:
+        """Return the declared `Page[Line]` for a `Page` with no or other type arguments; else the model's class."""
+        classes = [cls for cls in self.alternatives if generic_origin(cls) is generic_origin(type(model))]
+        if len(classes) > 1:
+            classes = [cls for cls in classes if self.narrowed(model, cls) is not model]
+        return classes[0] if classes else type(model)
 
     def narrowed(self, record: Any, subclass: type) -> Any:
         """Return a record as a `subclass` if the validators of this position make it one; otherwise unchanged."""
@@ -80,15 +89,16 @@ class Declared:
 def declared_by(annotation: Any) -> Declared:
     """Return the classes of an annotation."""
     if isinstance(annotation, type):
-        return _cached(annotation, "")
+        return _cached(annotation)
     try:
-        return _cached(annotation, repr(annotation))  # unions are equal in any order, but are read in theirs
+        # Unions are equal in any order, but are read in theirs.
+        return _cached(annotation, repr(annotation), chapter_rules.get().infers_type_arguments)
     except TypeError:  # the annotation cannot be hashed
         return Declared(annotation)
 
 
 @lru_cache(MAX_CACHED)
-def _cached(annotation: Any, _text: str) -> Declared:
+def _cached(annotation: Any, *_cache_keys: object) -> Declared:
     return Declared(annotation)
 
 
@@ -103,11 +113,13 @@ def _alternatives(annotation: Any, is_validated: bool) -> Iterator[tuple[type, A
         for member in args:
             yield from _alternatives(member, is_validated)
     elif origin is Literal:
-        yield from dict.fromkeys((cls, annotation if cls is int else cls) for cls in map(type, args))
+        yield from dict.fromkeys((type(value), annotation) for value in args)
+    elif isinstance(annotation, TypeVar):
+        yield from _alternatives(implied_by(annotation), is_validated)
     elif isinstance(annotation, typing.NewType):
         yield from _alternatives(annotation.__supertype__, is_validated)
     elif type(origin or annotation).__name__ == "TypeAliasType":  # of typing or of typing_extensions
-        yield from _alternatives(_substituted((origin or annotation).__value__, annotation), is_validated)
+        yield from _alternatives(substituted((origin or annotation).__value__, annotation), is_validated)
     elif isinstance(cls := origin or annotation, type) and cls not in (Any, object):
         yield datetime if cls in _DATETIMES else dict if _is_typed_dict(cls) else cls, annotation
     elif annotation is None:
@@ -127,15 +139,6 @@ def is_record(cls: type) -> bool:
     return hasattr(cls, "__pydantic_fields__") or dataclasses.is_dataclass(cls)
 
 
-def _substituted(annotation: Any, generic: Any) -> Any:
-    """Return an annotation inside a generic type such as `Box[date]`, with its type variables replaced."""
-    values = dict(zip(getattr(get_origin(generic), "__parameters__", ()), get_args(generic), strict=False))
-    if isinstance(annotation, TypeVar):
-        return values.get(annotation, Any)
-    variables = getattr(annotation, "__parameters__", ()) if values and get_origin(annotation) else ()
-    return annotation[tuple(values.get(variable, Any) for variable in variables)] if variables else annotation
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
     """Declared class of a value, and the declarations of its parts."""
@@ -148,6 +151,7 @@ class Shape:
     keys: Declared
     defaults: dict[str, Any]  # of the model's fields that are omitted while they are unset
     excluded: frozenset[str]  # fields that the model never writes
+    generic_fields: frozenset[str]  # fields of a dataclass whose type arguments pydantic may not apply
     json_fields: dict[str, Any]  # annotations of the fields that the model parses from a JSON text
 
     def part(self, key: Any) -> Declared:
@@ -155,17 +159,30 @@ class Shape:
         return self.named.get(key, self.unnamed)
 
 
-def _shape_of(declared: Declared, actual: type) -> Shape | None:
+def shape_of(declared: Declared, actual: type) -> Shape | None:
     """Return the shape of values of the class `actual` at a position; None if they are converted there."""
-    cls = _nearest(declared, actual)
-    if cls is None:
+    return _shape_of(declared, actual, chapter_rules.get().infers_type_arguments)
+
+
+@lru_cache(MAX_CACHED)
+def _shape_of(declared: Declared, actual: type, infers_type_arguments: bool) -> Shape | None:
+    nearest = _nearest(declared, actual)
+    if nearest is None:
         return None
-    if is_record(cls):
-        cls = actual
+    cls = actual if is_record(nearest) else nearest
     annotations = declared.alternatives.get(cls, [cls])
     fields = cls.model_fields if issubclass(cls, BaseModel) else {}
     is_validated = declared.is_validated or hasattr(cls, "__pydantic_fields__")
     parts = [_parts(cls, annotation) for annotation in annotations]
+    generic_fields: frozenset[str] = frozenset()
+    if infers_type_arguments and dataclasses.is_dataclass(cls) and issubclass(cls, typing.Generic):
+        unsubstituted = parts[0][0]
+        parts = [
+            (substituted_fields(cls, _hints(cls), base), Any, Any) for base in declared.alternatives[nearest]
+        ]
+        generic_fields = frozenset(
+            name for named, _, _ in parts for name in named if named[name] != unsubstituted[name]
+        )
 
     def merged(key: Any) -> Declared:
         return Declared(*(named.get(key, unnamed) for named, unnamed, _ in parts), is_validated=is_validated)
@@ -183,15 +200,13 @@ def _shape_of(declared: Declared, actual: type) -> Shape | None:
             if _has_constant_default(field)
         },
         excluded=frozenset(name for name, field in fields.items() if field.exclude),
+        generic_fields=generic_fields,
         json_fields={
             name: annotation
             for name, field in fields.items()
             if _parses_json(annotation := field.rebuild_annotation())
         },
     )
-
-
-shape_of: Callable[[Declared, type], Shape | None] = lru_cache(MAX_CACHED)(_shape_of)
 
 
 def _nearest(declared: Declared, actual: type) -> type | None:
@@ -220,13 +235,9 @@ def _parts(cls: type, annotation: Any) -> tuple[dict[Any, Any], Any, Any]:
     """Return the annotations of the named parts, of all other parts, and of the keys."""
     origin, args = get_origin(annotation) or annotation, get_args(annotation)
     if hasattr(cls, "__pydantic_fields__"):
-        return {name: field.annotation for name, field in cls.__pydantic_fields__.items()}, Any, Any
+        return _hints(cls), Any, Any
     if is_record(cls) or _is_typed_dict(origin) or hasattr(cls, "_fields"):
-        try:
-            hints = get_type_hints(origin, localns={origin.__name__: origin}, include_extras=True)
-        except NameError:  # pydantic cannot read the class either
-            hints = {}
-        named = {name: _substituted(hint, annotation) for name, hint in hints.items()}
+        named = {name: substituted(hint, annotation) for name, hint in _hints(origin).items()}
         return dict(enumerate(named.values())) if issubclass(cls, tuple) else named, Any, Any
     if issubclass(cls, abc.Mapping):
         keys, values, *_ = (*args, Any, Any)
@@ -237,11 +248,22 @@ def _parts(cls: type, annotation: Any) -> tuple[dict[Any, Any], Any, Any]:
     return {}, members, members
 
 
+def _hints(cls: type) -> dict[str, Any]:
+    """Return the annotations of the fields of a class."""
+    if hasattr(cls, "__pydantic_fields__"):
+        return {name: field.annotation for name, field in cls.__pydantic_fields__.items()}
+    try:
+        return get_type_hints(cls, localns={cls.__name__: cls}, include_extras=True)
+    except NameError:  # pydantic cannot read the class either
+        return {}
+
+
 def _parses_json(annotation: Any) -> bool:
-    """Return whether an annotation, or a member of its union, is pydantic's `Json`."""
-    if get_origin(annotation) in (Annotated, Union, UnionType):
-        return any(map(_parses_json, get_args(annotation)))
-    return annotation is pydantic.Json or type(annotation) is pydantic.Json
+    """Return whether an annotation or a part of it is pydantic's `Json`, with no alternative but None."""
+    if get_origin(annotation) in (Union, UnionType):
+        return all(member is NoneType or _parses_json(member) for member in get_args(annotation))
+    is_json = annotation is pydantic.Json or type(annotation) is pydantic.Json
+    return is_json or any(map(_parses_json, get_args(annotation)))
 
 
 def _has_constant_default(field: Any) -> bool:

@@ -32,7 +32,7 @@ from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending
 from tocsin.workflows.definitions import Workflow, caller, calling_workflow
-from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError
+from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError, describe
 from tocsin.workflows.history import (
     ENDINGS,
     ENDS_OF_REQUESTS,
@@ -684,9 +684,12 @@ class Execution(Decisions):
                 if pending.returns
                 else result
             )
-        except ValueError as error:
+        except Exception as error:
             # Not a failure of the activity: a repair corrects the annotation, and must not execute it again.
-            text = f"its result is of another type: {error}"
+            if isinstance(error, ValueError):
+                text = f"its result is of another type: {error}"
+            else:  # raised by a validator, or pydantic cannot read the class
+                text = f"its result cannot be read: {describe(error)}"
             pending.future.set_exception(ActivityError(pending.request.data["name"], "result", text))
 
     # Comparison of the history with the decisions of the code.

@@ -234,6 +234,11 @@ class Mailbox:
         except (TypeError, ValueError) as error:
             self._owner.decide(Kind.REFUSED, name=signal["name"], error=str(error))
             return None
+        except Exception as error:  # pydantic passes on the other exceptions of a validator
+            if not self._owner.rules.refuses_unreadable_signals:
+                raise
+            self._owner.decide(Kind.REFUSED, name=signal["name"], error=describe(error))
+            return None
         with _failing(self._owner, signal):
             result = function(*args, **kwargs)
             return result if asyncio.iscoroutine(result) else None

@@ -31,6 +31,7 @@ from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.generics import generic_origin
 from tocsin.workflows.plain_json import (
     ATOMS,
     key_text,
@@ -51,7 +52,7 @@ def shape_for(value: Any, declared: Declared) -> Shape | None:
     """Return the shape of a value that is sent; None if the value is converted."""
     shape = shape_of(declared, type(value))
     if shape is None and isinstance(value, BaseModel) and chapter_rules.get().infers_type_arguments:
-        return shape_of(declared, declared.parametrized(type(value)))
+        return shape_of(declared, declared.parametrized(value))
     return shape
 
 
@@ -104,6 +105,8 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
         sent = (
             declared.narrowed(sent, type(received)) if chapter_rules.get().accepts_narrowed_values else sent
         )
+    if type(received) is BaseModel and chapter_rules.get().refuses_lost_parts:
+        return " is annotated as BaseModel, so it would arrive without its fields"
     shape = shape_for(sent, declared)
     if shape is None:
         return _loss(sent, received) or (_lost_subclass(sent, received) if declared.alternatives else None)
@@ -142,6 +145,8 @@ def _field_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -
                 return f".{name} has exclude=True, so it would not arrive"
         elif change := difference(part, received_fields[name], shape.part(name), is_public):
             return f".{name}{change}"
+        elif _is_json_field(name, shape) and not _is_equal(part, received_fields[name]):
+            return f".{name} would be parsed as JSON again"
     if shape.defaults and not is_public:
         for name in sorted({*_unset(sent, shape)} - {*_unset(received, shape)}):
             return f".{name} is unset, but would arrive as set"
@@ -190,10 +195,12 @@ def _lost_subclass(sent: Any, received: Any) -> str | None:
     """Describe a record that becomes its base class because the value around it is converted."""
     if type(sent) in ATOMS or not chapter_rules.get().refuses_lost_parts:
         return None
-    before, after = (Counter(map(type, objects_in(value))) for value in (sent, received))
+    before, after = (
+        Counter(generic_origin(type(part)) for part in objects_in(value)) for value in (sent, received)
+    )
     gained = after - before
     for cls in before - after:
-        for base in cls.__mro__:
+        for base in map(generic_origin, cls.__mro__):
             if base in gained and is_record(base):
                 return (
                     f" is not of the annotated type, so its {cls.__name__} would arrive as a {base.__name__}"
@@ -218,35 +225,41 @@ def _time_text(time: datetime, is_public: bool) -> str:
     return f"{time.isoformat()}[{zone}]" if zone else time.isoformat()
 
 
-def tagged(value: Any, declared: Declared, is_public: bool, *, is_key: bool = False) -> Any:
+def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = False) -> Any:
     """Return the tagged form of a value. Raises NotJsonError.
 
-    All parts of keys and of members of sets are tagged, because they are hashed before they are validated.
+    `tags_all` is for values that validation cannot give their types: keys and members of sets, which are hashed
+    before it, and `Shape.generic_fields`.
     """
     shape = None if type(value) in ATOMS else shape_for(value, declared)
     if shape is None:
         return to_json(value)
-    needs_tag = is_key or declared.is_union
+    is_ambiguous = declared.is_union or (not is_public and bool(_literal_members(declared)))
+    needs_tag = is_ambiguous or (tags_all and shape.cls is not list)
     content: Any
     match shape.kind:
         case "record":
             return _tagged_record(value, shape, is_public)
         case "mapping":
-            keys = [tagged(key, shape.keys, is_public) for key in value]
-            parts = [tagged(part, shape.part(key), is_public) for key, part in value.items()]
+            keys = [tagged(key, shape.keys, is_public, tags_all=tags_all) for key in value]
+            parts = [
+                tagged(part, shape.part(key), is_public, tags_all=tags_all) for key, part in value.items()
+            ]
             has_text_keys = all(type(key) is str and key != CLASS for key in keys)
             has_int_keys = (
                 is_public and not (needs_tag or shape.keys.is_union) and set(map(type, value)) == {int}
             )
             if has_text_keys or has_int_keys:
                 return dict(zip(map(str, keys), parts, strict=True))
-            keys = [tagged(key, shape.keys, is_public, is_key=True) for key in value]
+            keys = [tagged(key, shape.keys, is_public, tags_all=True) for key in value]
             content, needs_tag = list(map(list, zip(keys, parts, strict=True))), True
         case "set":
-            members = (tagged(member, shape.keys, is_public, is_key=True) for member in value)
+            members = (tagged(member, shape.keys, is_public, tags_all=True) for member in value)
             content, needs_tag = sorted(members, key=json.dumps), True
         case "sequence":
-            content = [tagged(part, shape.part(n), is_public, is_key=is_key) for n, part in enumerate(value)]
+            content = [
+                tagged(part, shape.part(n), is_public, tags_all=tags_all) for n, part in enumerate(value)
+            ]
         case _ if isinstance(value, bytes):
             content, needs_tag = base64.b64encode(value).decode(), True
         case _ if isinstance(value, datetime) and (text := _time_text(value, is_public)).endswith("]"):
@@ -273,12 +286,20 @@ def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]
 
 
 def _tagged_field(name: str, value: Any, shape: Shape) -> Any:
-    if name in shape.json_fields and chapter_rules.get().writes_json_fields:
-        adapter = declared_by(shape.json_fields[name]).adapter
-        return to_json(
-            adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings=False)
-        )
-    return tagged(value, shape.part(name), is_public=False)
+    if not _is_json_field(name, shape):
+        return tagged(value, shape.part(name), is_public=False, tags_all=name in shape.generic_fields)
+    adapter, unset = declared_by(shape.json_fields[name]).adapter, unset_fields(value, shape.part(name))
+    return to_json(
+        adapter.dump_python(value, mode="json", exclude=unset, by_alias=True, round_trip=True, warnings=False)
+    )
+
+
+def _is_json_field(name: str, shape: Shape) -> bool:
+    return name in shape.json_fields and chapter_rules.get().writes_json_fields
+
+
+def _literal_members(declared: Declared) -> list[Enum]:
+    return declared.literal_members if chapter_rules.get().restores_literals else []
 
 
 def path_without_json(value: Any, declared: Declared) -> str:
@@ -305,8 +326,11 @@ def has_tags(node: Any) -> bool:
 
 def restored(node: Any, declared: Declared) -> Any:
     """Return the tagged form with objects in place of its tags, ready for validation. Raises ValueError."""
-    if not declared.alternatives or not isinstance(node, list | dict):
+    if not declared.alternatives:
         return node
+    if not isinstance(node, list | dict):
+        members = () if declared.is_union else _literal_members(declared)
+        return next((member for member in members if member.value == node), node)
     if isinstance(node, dict) and CLASS in node:
         shape = _named_shape(node[CLASS], declared)
         content = node.get(VALUE, {name: part for name, part in node.items() if name != CLASS})
@@ -321,8 +345,11 @@ def restored(node: Any, declared: Declared) -> Any:
 def _restored_parts(node: Any, shape: Shape) -> Any:
     if isinstance(node, dict):
         # pydantic converts the key "1" for `int`, but not for `Literal[1]`.
-        numbers = shape.keys.literal_numbers if chapter_rules.get().reads_number_keys else {}
-        return {numbers.get(key, key): restored(part, shape.part(key)) for key, part in node.items()}
+        numbers = shape.keys.literal_numbers if chapter_rules.get().restores_literals else {}
+        return {
+            restored(numbers.get(key, key), shape.keys): restored(part, shape.part(key))
+            for key, part in node.items()
+        }
     return [restored(part, shape.part(index)) for index, part in enumerate(node)]
 
 

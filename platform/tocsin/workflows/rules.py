@@ -44,10 +44,17 @@ class Rules:
 
         self.refuses_lost_parts = since_5  # keys such as 1 and "1", NaN, secrets or subclasses get lost
         self.tags_zero_bytes = since_5  # all `bytes` that are UTF-8 are stored as text
-        self.infers_type_arguments = since_5  # a `Page` for `Page[Line]` is converted, and often refused
-        self.reads_number_keys = since_5  # a workflow's result with the keys `Literal[1, 2]` cannot be read
+        self.infers_type_arguments = (
+            since_5  # parts of generic records may lose their classes, or are refused
+        )
+        self.restores_literals = (
+            since_5  # a `Literal` cannot be read if it is an enum, or a result's numeric key
+        )
         self.writes_json_fields = since_5  # a model with a field of pydantic's type `Json` cannot be read
         self.names_refused_value = since_5  # the error for a value without a JSON form lacks its place
+        self.refuses_unreadable_signals = (
+            since_5  # only for a TypeError or ValueError; others drop the signal
+        )
 
 
 _numbered = cache(Rules)

@@ -12,10 +12,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from enum import Enum
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
+import pydantic
 import pytest
 from hypothesis import assume, event, given, settings
 from hypothesis import strategies as st
@@ -39,8 +41,9 @@ from tests.platform.workflows.generated_types import TYPES, Colour, Size
 from tocsin import activity, json_body, workflow
 from tocsin.workflows import data
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.history import Kind
 from tocsin.workflows.rules import Rules, chapter_rules
-from tocsin.workflows.testing import run
+from tocsin.workflows.testing import run, start
 
 if TYPE_CHECKING:
     from fractions import Fraction
@@ -402,9 +405,11 @@ class Page(BaseModel, Generic[T]):
 
 def test_converted_value_loses_no_subclass() -> None:
     signed, plain = SignedTally({}, "ops"), Tally({})
-    for value in ({"items": [plain, signed]}, Page[SignedTally](items=[signed])):
-        with pytest.raises(NotJsonError, match="its SignedTally would arrive as a Tally"):
-            stored(Page[Tally], value)
+    as_dict, as_page = {"items": [plain, signed]}, Page[SignedTally](items=[signed])
+    with pytest.raises(NotJsonError, match="its SignedTally would arrive as a Tally"):
+        stored(Page[Tally], as_dict)
+    assert read(Page[Tally], stored(Page[Tally], as_page)).items == [signed]
+    for value in (as_dict, as_page):
         with rules(4):
             assert read(Page[Tally], stored(Page[Tally], value)).items[-1] == plain
     assert read(Page[Tally], stored(Page[Tally], {"items": [plain, plain]})).items == [plain, plain]
@@ -458,6 +463,153 @@ def test_field_that_parses_json_arrives_unchanged(body: str, counts: str | None)
     assert data.pack_result(taking(Webhook), value)["days"] == ["2027-01-02"]
     with rules(4), pytest.raises(NotJsonError, match="JSON input should be string"):
         stored(Webhook, value)
+
+
+class Receipt(BaseModel):
+    options: Json[Extensible] | None = None
+    days: list[Json[date]] = []
+    body: Json = None
+    payment: Json[Payment] | Payment | None = None
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"options": "{}"}, {"days": ['"2027-01-02"']}, {"body": '"12"'}, {"payment": CardPayment(5, "visa")}],
+)
+def test_parsed_json_keeps_its_types_and_unset_fields(fields: dict[str, Any]) -> None:
+    value = Receipt(**fields)
+    assert described(arrivals(Receipt, value)[:2]) == described([value] * 2)
+
+
+P = TypeVar("P", bound=Payment)
+CARD, DAY = CardPayment(5, "visa"), date(2027, 1, 2)
+
+
+class Envelope(BaseModel, Generic[P]):
+    payment: P
+
+
+class NumberedPage(Page[T], Generic[T]):
+    number: int
+
+
+@dataclass
+class LabelledBox(Box[T]):
+    label: str = ""
+
+
+@dataclass
+class Calendar(Box[dict[str, list[date]]], Generic[T]):
+    owner: T
+
+
+@pydantic.dataclasses.dataclass
+class CheckedBox(Generic[T]):
+    content: T
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (P, CARD),
+        (Envelope, Envelope(payment=CARD)),
+        (Box[Payment], LabelledBox(CARD)),
+        (Box[date], LabelledBox(DAY)),
+        (Box, Calendar({"closed": [DAY]}, "ops")),
+        (CheckedBox[Payment], CheckedBox(CARD)),
+        (Page[str] | Page[date], Page(items=[DAY])),
+    ],
+)
+def test_value_for_a_type_variable_keeps_its_class(annotation: Any, value: Any) -> None:
+    assert arrivals(annotation, value) == [value] * 3
+    signal_of_a_new_client = stored(annotation, value)
+    with rules(4):
+        assert read(annotation, stored(annotation, value)) != value
+        assert read(annotation, signal_of_a_new_client) == value
+
+
+def test_json_in_a_generic_field_has_no_tags_that_the_previous_release_would_keep() -> None:
+    assert stored(Box[dict[str, list[int]]], LabelledBox({"a": [1]}))["content"] == {"a": [1]}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "error"),
+    [
+        (Page[int], NumberedPage[int](items=[], number=2), "its NumberedPage would arrive as a Page"),
+        (list[BaseModel], [Patch()], r"value\[0\] is annotated as BaseModel"),
+    ],
+)
+def test_model_whose_class_the_receiver_cannot_find_is_refused(
+    annotation: Any, value: Any, error: str
+) -> None:
+    with pytest.raises(NotJsonError, match=error):
+        stored(annotation, value)
+    with rules(4):
+        assert stored(annotation, value) == data.to_json(value)
+
+
+class Method(Enum):
+    CARD = "card"
+    CASH = "cash"
+
+
+class ByCard(BaseModel):
+    method: Literal[Method.CARD] = Method.CARD
+
+
+class InCash(BaseModel):
+    method: Literal[Method.CASH] = Method.CASH
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Literal[Method.CARD], Method.CARD),
+        (dict[Literal[Method.CARD], int], {Method.CARD: 1}),
+        (Annotated[ByCard | InCash, Field(discriminator="method")], InCash()),
+    ],
+)
+def test_member_of_an_enum_in_a_literal_arrives(annotation: Any, value: Any) -> None:
+    assert arrivals(annotation, value) == [value] * 3
+    result, plain = data.pack_result(taking(annotation), value), data.to_json(value)
+    assert result.items() >= plain.items() if isinstance(value, BaseModel) else result == plain
+
+
+class Labels(BaseModel):
+    names: Annotated[list[str], BeforeValidator(lambda text: text.split(","))]
+
+
+@activity
+def load_labels() -> Labels:
+    return Labels(names="a,b")
+
+
+def test_any_exception_of_a_validator_reaches_the_caller_of_an_activity() -> None:
+    @workflow
+    async def loads_labels() -> None:
+        await load_labels()
+
+    assert "its result cannot be read: AttributeError: 'list' object" in str(run(loads_labels).error)
+
+
+def test_any_exception_of_a_validator_refuses_a_signal() -> None:
+    @workflow
+    async def collects_labels() -> list[str]:
+        names: list[str] = []
+
+        @workflow.signal
+        def add(labels: Labels) -> None:
+            names.extend(labels.names)
+
+        await workflow.until(lambda: bool(names))
+        return names
+
+    flow = start(collects_labels)
+    flow.signal("add", {"names": 7})
+    assert flow.history[-1].kind is Kind.REFUSED
+    assert flow.history[-1].data["error"].startswith("AttributeError")
+    flow.signal("add", {"names": "a,b"})
+    assert flow.result == ["a", "b"]
 
 
 @pytest.mark.parametrize("annotation", [Any, Payment])
