@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 
 from tocsin.ids import RunKey
 from tocsin.security.masking import Mask
@@ -20,6 +21,7 @@ from tocsin_tasks.execution.live_log import LEFT_OUT, LOOK_SECONDS, BoundedLog
 BURST = 65_536
 PAUSE_SECONDS = 2.0  # pause after a burst
 TAIL_LINES = 200  # lines read after such a pause
+FINISH_SECONDS = 30.0  # limit for reading the end of the log
 
 
 class ContainerLog(BoundedLog):
@@ -80,13 +82,27 @@ class ContainerLog(BoundedLog):
             await asyncio.gather(reading, flooded, return_exceptions=True)
 
     async def finish(self) -> None:
-        """Read the last lines of the ended container, if they have not been read."""
-        if self._flooded.is_set():
+        """Read the last lines of the ended container; `follow` must have stopped.
+
+        Its stream may have stopped early without an error, for example when the engine rotated the log.
+        """
+        lines: list[tuple[str, str, bytes]] = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_SECONDS):
+                await log_stream.read(
+                    self._url,
+                    self._container,
+                    lambda *line: lines.append(line),
+                    follow=False,
+                    since=self._last,
+                    tail=END_LINES,
+                )
+        seen = set(self._seen)
+        seen_count = max((number for number, line in enumerate(lines, 1) if line[:2] in seen), default=0)
+        if not seen_count and (self._flooded.is_set() or (lines and seen) or len(lines) == END_LINES):
             self._skip()
-            self._may_repeat = True
-            await log_stream.read(
-                self._url, self._container, self._add, follow=False, since=self._last, tail=END_LINES
-            )
+        for line in lines[seen_count:]:
+            self._append(*line)
         self.keep_end()
 
     def _skip(self) -> None:
@@ -103,6 +119,9 @@ class ContainerLog(BoundedLog):
             if self._burst >= 2 * BURST:
                 self._beginning_left = 0
                 return  # data that arrives after reading has stopped
+        self._append(time, stream, text)
+
+    def _append(self, time: str, stream: str, text: bytes) -> None:
         self._first = self._first or time
         if self._beginning_left > 0:
             self._beginning += text + b"\n"

@@ -18,6 +18,7 @@ from tocsin_tasks.http.connection import Connection, ResponseError
 LINE_BYTES = 65_536
 _HEAD = 8
 _STREAMS = {1: "stdout", 2: "stderr"}
+_ENGINE_ERROR = 3  # stream of the engine's own errors, which have no time
 Take = Callable[[str, str, bytes], None]  # time, stream, text without its line end
 
 
@@ -49,7 +50,8 @@ class Frames:
             if len(self._data) - offset < _HEAD + size:
                 break
             stream = _STREAMS.get(self._data[offset], "stdout")
-            self._line(stream, bytes(self._data[offset + _HEAD : offset + _HEAD + size]))
+            if self._data[offset] != _ENGINE_ERROR:
+                self._line(stream, bytes(self._data[offset + _HEAD : offset + _HEAD + size]))
             offset += _HEAD + size
         del self._data[:offset]
         return True

@@ -47,7 +47,7 @@ from tocsin_tasks.execution.runner import Runner
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 AGAIN_SECONDS = 1.0  # between two calls while the engine does not respond
-LAST_LINES_SECONDS = 5.0  # limit for reading the last lines of an ended container
+LAST_LINES_SECONDS = 5.0  # limit for following the log of an ended container
 KILLED_SECONDS = 30.0  # limit for the end of a killed container
 _CLIENT_FAULT = range(400, 500)
 _REASONS: dict[type[TocsinError], Reason] = {
@@ -167,6 +167,8 @@ class _Container:
         try:
             yield
             await asyncio.wait({follower}, timeout=LAST_LINES_SECONDS)
+            follower.cancel()
+            await asyncio.wait({follower})
             await log.finish()
             live.remove(log)
             await live.write()  # a reader who follows the run has the whole log when the run ends

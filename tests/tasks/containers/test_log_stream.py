@@ -48,3 +48,9 @@ def test_lines_are_put_together() -> None:
 
 def test_error_frame_is_not_read_as_log() -> None:
     assert not Frames(lambda *_: None).head(404, {})
+
+
+def test_error_of_the_engine_is_not_a_line_of_the_container() -> None:
+    lines, error = [], b"Error grabbing logs: unexpected EOF\n"
+    Frames(lambda *line: lines.append(line)).body(b"\3\0\0\0" + len(error).to_bytes(4, "big") + error)
+    assert lines == []
