@@ -302,7 +302,7 @@ def _validated(declared: Declared, value: Any) -> Any:
 
 
 def _validated_result(declared: Declared, value: Any) -> Any:
-    """Return what `_validated` does, also for a public result, which has no tag for a `Literal`."""
+    """Return what `_validated` does, also for a public result, which has no tag for a `Literal` or an enum."""
     try:
         return _validated(declared, value)
     except ValidationError:
@@ -355,7 +355,11 @@ class _Set(_Ordered, set[Any]):
         return first
 
 
-class _FrozenSet(_Ordered, frozenset[Any]): ...
+class _FrozenSet(_Ordered, frozenset[Any]):
+    def __repr__(self) -> str:
+        if not chapter_rules.get().prints_frozensets:
+            return super().__repr__()
+        return f"frozenset({super().__repr__() if self else ''})"
 
 
 def _ordered(annotation: Any, value: Any) -> Any:

@@ -23,6 +23,7 @@ import pydantic
 from pydantic import BaseModel, ConfigDict, PydanticUserError, StringConstraints, TypeAdapter
 
 from tocsin.workflows.generics import generic_origin, implied_by, substituted, substituted_fields
+from tocsin.workflows.plain_json import ATOMS
 from tocsin.workflows.rules import chapter_rules
 
 MAX_CACHED = 4096
@@ -67,6 +68,12 @@ class Declared:
     def literal_members(self) -> list[Enum]:
         """Members of enums in a `Literal` that pydantic does not recognize by their values."""
         return [member for member in self._literals if isinstance(member, Enum) and member != member.value]
+
+    @cached_property
+    def non_json_members(self) -> list[Enum]:
+        """Members of enums whose values JSON changes, such as a `Decimal` or a tuple."""
+        enums = [cls for cls in self.alternatives if issubclass(cls, Enum)]
+        return [member for cls in enums for member in cls if type(member.value) not in ATOMS]
 
     def parametrized(self, model: BaseModel) -> type:
         """Return the declared `Page[Line]` for a `Page` with no or other type arguments; else the model's class."""
@@ -251,11 +258,20 @@ def _parts(cls: type, annotation: Any) -> tuple[dict[Any, Any], Any, Any]:
 def _hints(cls: type) -> dict[str, Any]:
     """Return the annotations of the fields of a class."""
     if hasattr(cls, "__pydantic_fields__"):
-        return {name: field.annotation for name, field in cls.__pydantic_fields__.items()}
+        hints = {name: field.annotation for name, field in cls.__pydantic_fields__.items()}
+        if (origin := generic_origin(cls)) is not cls and chapter_rules.get().infers_type_arguments:
+            hints |= {name: _hints(origin)[name] for name, hint in hints.items() if _has_placeholder(hint)}
+        return hints
     try:
         return get_type_hints(cls, localns={cls.__name__: cls}, include_extras=True)
     except NameError:  # pydantic cannot read the class either
         return {}
+
+
+def _has_placeholder(annotation: Any) -> bool:
+    """Return whether pydantic has left a placeholder where a generic model refers to itself."""
+    is_placeholder = type(annotation).__name__ == "PydanticRecursiveRef"
+    return is_placeholder or any(map(_has_placeholder, get_args(annotation)))
 
 
 def _parses_json(annotation: Any) -> bool:

@@ -21,14 +21,14 @@ import json
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, time
 from enum import Enum
 from itertools import chain
 from typing import Any
-from zoneinfo import ZoneInfo
 
 from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
+from tocsin.workflows import zoned_times
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.generics import generic_origin
@@ -116,8 +116,8 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
     if received_shape is None or received_shape.cls is not shape.cls:
         return f" is a {type(sent).__name__}, but would arrive as a {type(received).__name__}"
     if shape.kind == "scalar":
-        if isinstance(sent, datetime):
-            sent, received = _time_text(sent, is_public), _time_text(received, is_public)
+        if zoned_times.is_time(sent):
+            sent, received = zoned_times.to_text(sent, is_public), zoned_times.to_text(received, is_public)
         return (
             None
             if _is_equal(sent, received)
@@ -219,12 +219,6 @@ def _is_equal(first: Any, second: Any) -> bool:
         return cls is type(second)
 
 
-def _time_text(time: datetime, is_public: bool) -> str:
-    """Return a time as in RFC 9557."""
-    zone = time.tzinfo.key if isinstance(time.tzinfo, ZoneInfo) and not is_public else None
-    return f"{time.isoformat()}[{zone}]" if zone else time.isoformat()
-
-
 def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = False) -> Any:
     """Return the tagged form of a value. Raises NotJsonError.
 
@@ -234,7 +228,7 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
     shape = None if type(value) in ATOMS else shape_for(value, declared)
     if shape is None:
         return to_json(value)
-    is_ambiguous = declared.is_union or (not is_public and bool(_literal_members(declared)))
+    is_ambiguous = declared.is_union or (not is_public and bool(_unrecognized_members(declared)))
     needs_tag = is_ambiguous or (tags_all and shape.cls is not list)
     content: Any
     match shape.kind:
@@ -262,7 +256,9 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
             ]
         case _ if isinstance(value, bytes):
             content, needs_tag = base64.b64encode(value).decode(), True
-        case _ if isinstance(value, datetime) and (text := _time_text(value, is_public)).endswith("]"):
+        case _ if zoned_times.is_time(value) and (text := zoned_times.to_text(value, is_public)).endswith(
+            "]"
+        ):
             content, needs_tag = text, True
         case _:
             content = to_json(declared_by(shape.cls).adapter.dump_python(value, mode="json", warnings=False))
@@ -298,8 +294,17 @@ def _is_json_field(name: str, shape: Shape) -> bool:
     return name in shape.json_fields and chapter_rules.get().writes_json_fields
 
 
-def _literal_members(declared: Declared) -> list[Enum]:
-    return declared.literal_members if chapter_rules.get().restores_literals else []
+def _unrecognized_members(declared: Declared) -> list[Enum]:
+    """Return the members of enums that pydantic does not recognize by their JSON."""
+    rules = chapter_rules.get()
+    members = declared.literal_members if rules.restores_literals else []
+    return members + declared.non_json_members if rules.restores_enums else members
+
+
+def _member_for(node: Any, declared: Declared) -> Enum | None:
+    """Return the unrecognized member that has this JSON; None if there is none."""
+    members = () if declared.is_union else _unrecognized_members(declared)
+    return next((member for member in members if sort_key(member) == sort_key(node)), None)
 
 
 def path_without_json(value: Any, declared: Declared) -> str:
@@ -328,9 +333,10 @@ def restored(node: Any, declared: Declared) -> Any:
     """Return the tagged form with objects in place of its tags, ready for validation. Raises ValueError."""
     if not declared.alternatives:
         return node
+    if (member := _member_for(node, declared)) is not None:
+        return member
     if not isinstance(node, list | dict):
-        members = () if declared.is_union else _literal_members(declared)
-        return next((member for member in members if member.value == node), node)
+        return node
     if isinstance(node, dict) and CLASS in node:
         shape = _named_shape(node[CLASS], declared)
         content = node.get(VALUE, {name: part for name, part in node.items() if name != CLASS})
@@ -385,9 +391,8 @@ def _instance(content: Any, shape: Shape) -> Any:
         return cls(*parts) if hasattr(cls, "_fields") else cls(parts)
     if issubclass(cls, bytes):
         return base64.b64decode(content)
-    if cls is datetime and content.endswith("]"):
-        text, _, zone = content[:-1].partition("[")
-        time = datetime.fromisoformat(text)
-        local = time.replace(tzinfo=ZoneInfo(zone))
-        return local if local.utcoffset() == time.utcoffset() else local.replace(fold=1)
-    return declared_by(cls).adapter.validate_python(content, strict=False)
+    if cls in (datetime, time) and content.endswith("]"):
+        return zoned_times.from_text(cls, content)
+    declared = declared_by(cls)
+    member = _member_for(content, declared)
+    return declared.adapter.validate_python(content, strict=False) if member is None else member

@@ -52,6 +52,10 @@ class Rules:
         )
         self.writes_json_fields = since_5  # a model with a field of pydantic's type `Json` cannot be read
         self.names_refused_value = since_5  # the error for a value without a JSON form lacks its place
+        self.keeps_all_zones = since_5  # a `time` loses its zone, and so does a `datetime` of dateutil
+        self.restores_enums = since_5  # an enum cannot be read if its values are not JSON
+        self.prints_frozensets = since_5  # a received frozenset prints like a set
+        self.refuses_misdirected_updates = since_5  # an update with the name of a signal or a query may wait
         self.refuses_unreadable_signals = (
             since_5  # only for a TypeError or ValueError; others drop the signal
         )

@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, TypeVar
@@ -19,6 +19,8 @@ from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
+import pytz
+from dateutil import tz
 from hypothesis import assume, event, given, settings
 from hypothesis import strategies as st
 from pydantic import (
@@ -573,6 +575,71 @@ def test_member_of_an_enum_in_a_literal_arrives(annotation: Any, value: Any) -> 
     assert arrivals(annotation, value) == [value] * 3
     result, plain = data.pack_result(taking(annotation), value), data.to_json(value)
     assert result.items() >= plain.items() if isinstance(value, BaseModel) else result == plain
+
+
+class Rate(Enum):
+    FULL = Decimal("0.19")
+    PAIR = (1, 2)
+    NONE = 0
+
+
+class Taxed(BaseModel):
+    rate: Rate
+
+
+@pytest.mark.parametrize("rate", Rate)
+def test_member_of_an_enum_arrives_if_its_value_is_not_json(rate: Rate) -> None:
+    for annotation, value in ((Rate, rate), (list[Rate | None], [rate, None]), (Taxed, Taxed(rate=rate))):
+        assert arrivals(annotation, value) == [value] * 3
+    assert read(Rate | str, stored(Rate | str, rate)) is rate
+    assert data.pack_result(taking(Rate), rate) == data.to_json(rate)
+
+
+class Tree(BaseModel, Generic[T]):
+    value: T
+    children: list[Tree[T]] = []
+
+
+@pytest.mark.parametrize(("item_type", "item"), [(datetime, BERLIN), (Tally, SignedTally({}, "ops"))])
+def test_values_in_a_recursive_generic_model_arrive_unchanged(item_type: Any, item: Any) -> None:
+    tree = Tree[item_type](value=item, children=[Tree[item_type](value=item)])
+    assert described(read(Tree[item_type], stored(Tree[item_type], tree))) == described(tree)
+
+
+@pytest.mark.parametrize("zone", [ZoneInfo, tz.gettz, pytz.timezone])
+def test_time_of_day_keeps_its_zone(zone: Any) -> None:
+    value = time(9, tzinfo=zone("Europe/Berlin"))
+    assert repr(read(time, stored(time, value))) == repr(time(9, tzinfo=ZoneInfo("Europe/Berlin")))
+    assert data.pack_result(taking(time), value) == "09:00:00"
+    with rules(4):
+        assert stored(time, value) == "09:00:00"
+
+
+def test_time_of_day_without_an_offset_or_a_known_zone_is_refused() -> None:
+    with pytest.raises(NotJsonError, match=r"is '09:00:00\[tzstr\]', but would arrive as '09:00:00'"):
+        stored(time, time(9, tzinfo=tz.tzstr("EST5EDT")))
+    assert stored(time, time(9, tzinfo=UTC)) == "09:00:00Z"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        datetime(2026, 1, 1, 9, tzinfo=tz.gettz("Europe/Berlin")),
+        datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=tz.gettz("Europe/Berlin")),
+        pytz.timezone("Europe/Berlin").localize(datetime.fromisoformat("2026-01-01T09:00")),
+        datetime(2026, 1, 1, 9, tzinfo=tz.tzutc()),
+    ],
+)
+def test_datetime_of_another_library_calculates_as_it_does_for_its_sender(value: datetime) -> None:
+    received, later = read(datetime, stored(datetime, value)), timedelta(days=200)
+    assert received.isoformat() == value.isoformat()
+    assert (received + later).isoformat() == (value + later).isoformat()
+
+
+def test_frozenset_prints_as_one() -> None:
+    assert [repr(read(frozenset[int], form)) for form in ([], [2, 1])] == ["frozenset()", "frozenset({1, 2})"]
+    with rules(4):
+        assert repr(read(frozenset[int], [2, 1])) == "{1, 2}"
 
 
 class Labels(BaseModel):
