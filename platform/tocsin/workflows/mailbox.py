@@ -275,7 +275,8 @@ class Mailbox:
             self._waiting.append((Kind.UPDATE, update))
         elif (error := update.get("refusal") or self._refusal(handler, update)) is not None:
             flags = {"refused": True} if rules.validates_once else {}
-            if handler is None and rules.awaits_own_update_function:
+            # A replay refuses an unknown update on arrival; a misdirected one may have waited for its function.
+            if handler is None and rules.awaits_own_update_function and not self._other_kind(update):
                 flags["unknown"] = True
             self._owner.decide(Kind.UPDATED, id=update["id"], error=error, **flags)
         else:
@@ -287,11 +288,20 @@ class Mailbox:
         """Return whether an update waits for its function. A name that the code does not contain is refused."""
         if self._is_closed:
             return True
-        if handler or update["name"] in self.signals or not self._owner.rules.awaits_own_update_function:
+        if not handler and self._other_kind(update):
+            return not (self.updates or self._owner.rules.refuses_misdirected_updates)
+        if handler or not self._owner.rules.awaits_own_update_function:
             return not self.updates
         if self._owner.is_replaying:
             return not self.refusals.get(update["id"], {}).get("unknown")
         return self._has_name(update)
+
+    def _other_kind(self, update: dict[str, Any]) -> str | None:
+        """Return `signal` or `query` if the update has the name of such a function."""
+        if update["name"] in self.signals:
+            return "signal"
+        is_query = update["name"] in self.queries and self._owner.rules.refuses_misdirected_updates
+        return "query" if is_query else None
 
     def _refusal(self, handler: Update | None, update: dict[str, Any]) -> str | None:
         """Return the reason for refusing an update. The validator runs once; a replay uses its recorded result."""
@@ -299,6 +309,8 @@ class Mailbox:
         if owner.is_replaying and owner.rules.validates_once and (handler or update["id"] in self.refusals):
             return self.refusals.get(update["id"], {}).get("error")
         if handler is None:
+            if kind := self._other_kind(update):
+                return f"{update['name']} is a {kind}, not an update: send it as one"
             return f"this workflow has no update {update['name']}; it has: {messages.known(self.updates)}"
         try:
             if handler.check is not None:

@@ -169,6 +169,39 @@ def test_signal_with_the_name_of_an_update_is_refused() -> None:
     )
 
 
+@workflow
+async def defines_late(has_update: bool) -> str:
+    await asyncio.sleep(60)
+
+    @workflow.signal
+    def put() -> None: ...
+
+    @workflow.query
+    def look() -> None: ...
+
+    if has_update:
+
+        @workflow.update
+        def other() -> None: ...
+
+    await asyncio.sleep(60)
+    return "ended"
+
+
+@pytest.mark.parametrize("has_update", [False, True])
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize(("name", "kind"), [("put", "signal"), ("look", "query")])
+def test_update_with_the_name_of_another_message_is_refused_and_replays(
+    name: str, kind: str, is_early: bool, has_update: bool
+) -> None:
+    flow = start(defines_late, has_update)
+    if not is_early:
+        flow.advance("61s")
+    with pytest.raises(UpdateError, match=f"{name} is a {kind}, not an update: send it as one"):
+        flow.update(name)
+    assert flow.finish().result == "ended"
+
+
 def test_keyword_name_is_that_of_the_message_or_one_of_its_arguments() -> None:
     flow = start(staged)
     assert flow.update("rename", name="tea") is None
