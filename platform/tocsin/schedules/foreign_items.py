@@ -15,6 +15,8 @@ from tocsin.schedules.kinds import DAY_OF_MONTH, FieldKind
 _HASHED = re.compile(r"[hr](?:\(([0-9]{1,2})-([0-9]{1,2})\))?(?:/([0-9]{1,2}))?")
 _STEPPED = re.compile(r"(?:\*|([0-9]+)-([0-9]+))/([0-9]+)")
 _LAST_FIRST = re.compile(r"l([0-7])")
+_WEEKDAY_FIRST = re.compile(r"w(0?[1-9]|[12][0-9]|3[01])")
+_UNTIL_LAST = re.compile(r"(0?[1-9]|[12][0-9]|30)-l")
 _SPREAD = "; any value works, and `jitter` spreads the load"
 
 
@@ -30,6 +32,10 @@ def refuse_foreign_item(field: str, item: str, low: int, high: int) -> None:
         note = _SPREAD
     elif field == "dayOfMonth" and item == "wl":
         detail, instead = "`WL` has the letters in another order", "LW"
+    elif field == "dayOfMonth" and (match := _WEEKDAY_FIRST.fullmatch(item)):
+        detail, instead = f"`{item.upper()}` has the letter first", f"{match[1]}W"
+    elif field == "dayOfMonth" and (match := _UNTIL_LAST.fullmatch(item)):
+        detail, instead = "`L` cannot end a range", f"{match[1]}-31"
     elif field == "dayOfWeek" and (match := _LAST_FIRST.fullmatch(item)):
         detail, instead = f"`{item}` has the letter first", f"{match[1]}L"
     elif field == "dayOfWeek" and item == "l":

@@ -65,6 +65,8 @@ WARNED: list[tuple[Any, str, str, str | None]] = [
     ("* 5,17 * * *", "every_minute", "60 times each", "0 5,17 * * *"),
     ("* */2 * * *", "every_minute", "60 times each", "0 */2 * * *"),
     ("* * 1 * *", "every_minute", "1440 times", "0 0 1 * *"),
+    ("*/5 * * * * 0", "every_minute", "17280 times (seconds are the first of six fields)", "0 0 0 * * 0"),
+    ("30 * 5 * * *", "every_minute", "the hour 05, 60 times", "30 0 5 * * *"),
     ("at 2029-01-01T00:00:00Z", "far_away", "in 2.1 years", None),
     ({"cron": "0 0 1 1 *", "start": "2029-06-01T00:00:00Z"}, "far_away", "2030-01-01T00:00:00Z, in 3.1 years", None),
 ]  # fmt: skip

@@ -151,6 +151,8 @@ REFUSED = [
     ("0 0 L-0 * *", "cron_field_range", "dayOfMonth", "write `0 0 L * *`"),
     ("0 0 L-31W * *", "cron_field_range", "dayOfMonth", "write `0 0 1W * *`"),
     ("0 0 32W * *", "cron_field_range", "dayOfMonth", "1 to 31"),
+    ("0 0 W15 * *", "cron_dialect", "dayOfMonth", "write `0 0 15W * *`"),
+    ("0 0 25-L * *", "cron_dialect", "dayOfMonth", "write `0 0 25-31 * *`"),
     ("0 0 * * L5", "cron_dialect", "dayOfWeek", "write `0 0 * * 5L`"),
     ("0 0 * * L", "cron_dialect", "dayOfWeek", "write `0 0 * * 6L` for the last Saturday"),
     ("R 0 * * *", "cron_dialect", "minute", "* * *`; any value works, and `jitter`"),

@@ -90,7 +90,7 @@ def times_of_croniter(expression: str, start: datetime, count: int) -> list[date
 
 def test_listed_differences_exist_and_their_replacements_agree() -> None:
     start = datetime(2026, 1, 1, 0, 0, 0, 1, UTC)
-    assert len(DIFFERENCES) == 9
+    assert len(DIFFERENCES) == 13
     for expression, replacement in DIFFERENCES:
         expected = times_of_croniter(expression, start, 20)
         assert preview(parse(yaml.safe_load(replacement)), start, 20) == expected, expression

@@ -90,26 +90,28 @@ def _even(table: CronTable, position: int, size: int, step: int, every: str) -> 
 def every_minute(schedule: CronSchedule) -> Iterator[ScheduleWarning]:
     """Warn about `* 5 * * *`: it runs 60 times from 05:00 to 05:59 instead of once at 05:00."""
     table = schedule.plan.table
-    minute, hour, day, _, weekday = table.fields[1:]
+    second, minute, hour, day, _, weekday = table.fields
     if minute.text != "*":
         return
-    hours = len(hour.values())
+    hours, seconds = len(hour.values()), second.values()
+    first_second = second.text if len(seconds) == 1 else str(seconds[0])
     if hours < 24 and _single(hour.text):
-        times, once = 60, with_fields(table, minute="0")
+        times, once = 60, with_fields(table, second=first_second, minute="0")
         period = (
             f"of {'the hour' if hours == 1 else 'each hour'} {', '.join(f'{h:02}' for h in hour.values())}"
         )
         frequency = "once" if hours == 1 else "once in each"
     elif hour.text == "*" and ((_single(day.text) and day.mask) or (_single(weekday.text) and weekday.mask)):
-        times, once = 1440, with_fields(table, minute="0", hour="0")
+        times, once = 1440, with_fields(table, second=first_second, minute="0", hour="0")
         period, frequency = "of the day", "once a day"
     else:
         return
     yield ScheduleWarning(
         code="every_minute",
         field="cron",
-        detail=f"`*` in minutes: every minute {period}, {times} times"
-        + (" each" if hours > 1 and times == 60 else ""),
+        detail=f"`*` in minutes: every minute {period}, {times * len(seconds)} times"
+        + (" each" if hours > 1 and times == 60 else "")
+        + (" (seconds are the first of six fields)" if table.resolution == 1 else ""),
         fix=f"write `{once}` for {frequency}",
     )
 
