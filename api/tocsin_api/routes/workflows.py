@@ -33,6 +33,7 @@ from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.identity import first_run_of
+from tocsin.workflows.start_advice import unused_id_rules
 from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
 from tocsin_api.http.bodies import EmptyBody, ReasonBody
 from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
@@ -131,6 +132,8 @@ async def start(call: Call) -> ApiResponse:
     id_policy = IdPolicy(if_running=body.if_running, if_ended=body.if_ended, request_key=request_key)
 
     def started(run: reading.Run, status: int = 201, **fields: Any) -> ApiResponse:
+        if warnings := unused_id_rules(body.id, body.if_running, body.if_ended):
+            fields["warnings"] = warnings
         return as_json(run_view(run, StartedOut, **fields), status, {"location": f"/v1/workflows/{run.key}"})
 
     def first_start(job: Job) -> ApiResponse:

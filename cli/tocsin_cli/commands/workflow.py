@@ -167,6 +167,8 @@ def start(
     with Client(server) as client:
         run = client.post("/workflows", body)
         note(f"started workflow {run['jobName']}, run {run['runId']}")
+        for warning in run.get("warnings", ()):
+            note(f"warning: {warning['detail']}; {warning['fix']}")
         if update is not None:
             _print_answer(client, workflow=run["jobName"], request=run)
         code = show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)

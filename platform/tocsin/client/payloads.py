@@ -17,6 +17,7 @@ from tocsin.client.start_options import Message as Message
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
 from tocsin.workflows import celery_values
+from tocsin.workflows.start_advice import unused_id_rules
 
 if TYPE_CHECKING:
     from tocsin.model.responses import RunOut
@@ -118,6 +119,8 @@ def start_body(
     """Return the body of POST /workflows. Raises TypeError for arguments that the workflow does not accept."""
     fields = {_FIELDS.get(name, name): value for name, value in options.items() if value is not None}
     kwargs = dict(fields.pop("kwargs", {}))
+    for problem in unused_id_rules(fields.get("id"), fields.get("ifRunning"), fields.get("ifEnded")):
+        warnings.warn(f"{problem.detail}: {problem.fix}", stacklevel=4)
     for name in ("timeout", "delay"):
         if isinstance(fields.get(name), timedelta):
             fields[f"{name}Sec"] = fields.pop(name).total_seconds()

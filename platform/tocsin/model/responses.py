@@ -138,5 +138,5 @@ class RunOut(Out):
     warnings: list[ErrorOut] | None = Field(
         None,
         description="Only for a run that was started at an excluded time or before its upstream jobs, "
-        "and for a retry that gets another time.",
+        "for a retry that gets another time, and for a start of a workflow with an option that has no effect.",
     )

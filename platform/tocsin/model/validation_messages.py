@@ -87,6 +87,8 @@ def json_instead(value: Any) -> str:
         return f'write it as a text: "{value.isoformat()}"'
     if isinstance(value, timedelta):
         return 'write it as a text, such as "20m"'
+    if hasattr(value, "model_dump"):
+        return 'pass its model_dump(mode="json")'
     return "write a list" if isinstance(value, set | frozenset) else "write it as a text or a number"
 
 

@@ -182,3 +182,14 @@ def test_teams_have_separate_workflows_of_the_same_id(
         assert team.http.post(f"/workflows/{workflow_id}/terminate").json()["runId"] == run_id
     previews = [team.http.post("/runs/retry-preview", json={"runs": [own_run]}) for team in (api, other)]
     assert [preview.json()["workflows"] for preview in previews] == [1, 0]
+
+
+@pytest.mark.parametrize("more", [{}, {"signal": {"name": "go"}}])
+def test_rules_for_an_id_get_a_warning_without_one(api: Api, more: dict[str, Any]) -> None:
+    rules = {"ifRunning": "use", "ifEnded": "refuse", **more}
+    warnings = api.http.post("/workflows", json={"workflow": "shop.pay", **rules}).json()["warnings"]
+    assert [(item["code"], item["pointer"]) for item in warnings] == [
+        ("no_effect", "#/ifRunning"),
+        ("no_effect", "#/ifEnded"),
+    ]
+    assert "warnings" not in _post_start(api, **rules).json()

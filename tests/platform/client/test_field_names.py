@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import date, datetime
 
 import pytest
-from pydantic import SecretStr
+from pydantic import BaseModel, SecretStr
 
 from tests.support.api import TASK, Api
 from tocsin import Client, activity, workflow
@@ -146,3 +146,16 @@ def test_argument_of_the_wrong_type_is_named(client: Client, call, message: str)
 
 def test_single_name_is_removed_as_a_whole(client: Client) -> None:
     assert client.apply([], remove="nightly").removed == 1
+
+
+def test_rule_for_an_id_warns_its_caller_without_one(client: Client) -> None:
+    with pytest.warns(UserWarning, match="refuse has no effect without an ID") as caught:
+        client.start_workflow("shop.pay", if_ended="refuse")
+    assert [warning.filename for warning in caught] == [__file__]
+
+
+def test_model_in_a_job_is_refused_with_its_conversion(client: Client) -> None:
+    class Line(BaseModel): ...
+
+    with pytest.raises(TypeError, match=r'pass its model_dump\(mode="json"\)'):
+        client.create_job({"name": "a", "task": {"workflow": {"name": "shop.pay", "args": [Line()]}}})

@@ -174,6 +174,8 @@ def test_command_line_sends_words_as_they_are_typed(shop: Shop) -> None:
     )
     assert code == 0, errors
     assert 'result: "77950e8: NaN"' in errors
+    _, _, errors = tocsin(*start[:4], "--if-ended", "refuse", "--server", server)
+    assert "warning: ifEnded: refuse has no effect without an ID" in errors
 
 
 @pytest.mark.slow

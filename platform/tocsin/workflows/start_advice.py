@@ -1,0 +1,20 @@
+"""Warnings about the options of a workflow's start. The client imports this without the models."""
+
+from __future__ import annotations
+
+from tocsin.errors import Problem
+
+
+def unused_id_rules(workflow_id: object, if_running: object, if_ended: object) -> list[Problem]:
+    """Return a warning for each rule about the reuse of an ID, if the start has no ID."""
+    rules = (("ifRunning", if_running, ("use", "terminate")), ("ifEnded", if_ended, ("failed", "refuse")))
+    return [
+        Problem(
+            pointer=f"#/{name}",
+            code="no_effect",
+            detail=f"{name}: {value} has no effect without an ID, because each start then gets a new one",
+            fix="give the workflow an ID, such as order-7",
+        )
+        for name, value, values_with_effect in rules
+        if not workflow_id and value in values_with_effect
+    ]
