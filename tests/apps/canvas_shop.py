@@ -66,12 +66,15 @@ def make_app(broker: str, redis_url: str) -> Celery:
         record(self, case, label, *args)
         raise Ignore if label % 2 else Reject(requeue=False)
 
-    @task
     def second_try(self, *args, case, label=0):
         record(self, case, label, *args)
         if not self.request.retries:
             raise self.retry(countdown=0)
+        # Celery stores RETRY after it has sent the retry, and that write could replace this result.
+        store.blpop([f"retried-{self.request.id}"])
         return label
+
+    task(second_try, on_retry=lambda self, error, task_id, *_: store.rpush(f"retried-{task_id}", 1))
 
     @task
     def become(self, *args, case, label=0):

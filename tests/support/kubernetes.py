@@ -77,8 +77,8 @@ class KubernetesCluster:
         self.kubectl("apply", "--filename=-", *[f"--namespace={namespace}"] * bool(namespace), stdin=document)
 
     def items(self, namespace: str, resource: str, **query: str) -> list[dict[str, Any]]:
-        """Return the pods or the Jobs of a namespace."""
-        group = "apis/batch/v1" if resource == "jobs" else "api/v1"
+        """Return the pods, the Jobs or the CronJobs of a namespace."""
+        group = "apis/batch/v1" if resource in ("jobs", "cronjobs") else "api/v1"
         response = self.api.get(f"/{group}/namespaces/{namespace}/{resource}", params=query)
         return list(response.raise_for_status().json()["items"])
 

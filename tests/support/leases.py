@@ -65,6 +65,12 @@ class Leases:
             self._watched[process] = {name for name, value in LONG_LEASES.items() if env.get(name) == value}
         return process
 
+    @property
+    def processes(self) -> list[Process]:
+        """Watched processes, including those that have ended."""
+        with self._lock:
+            return list(self._watched)
+
     def expire(self, process: Process) -> None:
         """End the present leases of a process that is frozen, whatever their length."""
         eventually(lambda: self._expire({process: set(LONG_LEASES)}))

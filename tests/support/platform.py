@@ -196,6 +196,8 @@ class Platform:
         except AssertionError as error:
             runs = live_runs()
             error.add_note(f"{len(runs)} runs have not ended, such as {runs[:3]}")
+            for process in self.leases.processes:
+                error.add_note(f"process {process.pid}:\n{process.text()[-3000:]}")
             raise
         return [run for job in jobs for run in self.runs(job)]
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.kubernetes import poll
 from tests.tasks.kubernetes.team import UNTIL_RELEASED, template
+from tocsin_tasks.kubernetes.templates import SETTLE_SECONDS
 
 pytestmark = pytest.mark.long
 
@@ -31,26 +32,33 @@ def test_template_is_read_at_each_attempt(team):
 
 def test_suspending_while_it_fires_gives_one_pod_for_each_minute(team):
     platform = team.platform
-    platform.worker()
+    worker = platform.worker()
     team.cluster.apply(cron_job("true", suspend=False), namespace="billing")
     job = team.create(None, {"schedule": "* * * * *"}, cronJob="close")
     [first] = platform.wait(lambda: platform.runs(job, status="skipped"))
     assert (first["reason"], first["error"]) == ("cron_job", "the CronJob billing/close is not suspended")
-    minute = int(datetime.fromisoformat(first["nominalTime"]).timestamp()) // 60
-    # The controller names its Jobs by their minute.
-    poll(
-        lambda: (
-            f"close-{minute + 1}"
-            in [item["metadata"]["name"] for item in team.cluster.items("billing", "jobs")]
-        )
+    scheduled_at = datetime.fromisoformat(first["nominalTime"])
+    assert datetime.fromisoformat(first["finishedAt"]) >= scheduled_at + timedelta(
+        seconds=SETTLE_SECONDS - 0.1
     )
+    minute = int(scheduled_at.timestamp()) // 60
+
+    def has_fired_again():
+        (item,) = team.cluster.items("billing", "cronjobs")
+        last_time = item.get("status", {}).get("lastScheduleTime")
+        return last_time and datetime.fromisoformat(last_time) > scheduled_at
+
+    worker.pause()  # so that it reads the CronJob after the suspension, however long that takes
+    poll(has_fired_again)
     team.cluster.apply(cron_job("true", suspend=True), namespace="billing")
+    worker.resume()
     platform.wait(lambda: platform.runs(job, status="succeeded"))
     _, second, third = platform.quiet(job)
     assert (second["status"], second["error"]) == (
         "skipped",
         "the CronJob billing/close has already run this time",
     )
+    # The controller names its Jobs by their minute.
     expected = [f"close-{minute}", f"close-{minute + 1}", f"tocsin-{third['runId'].removeprefix('run_')}-1"]
     owners = [pod["metadata"]["ownerReferences"][0]["name"] for pod in team.cluster.items("billing", "pods")]
     assert [name for name in owners if name != f"close-{minute - 1}"] == expected
