@@ -156,8 +156,9 @@ def test_workflow_with_an_unknown_name_can_be_cancelled(incidents: Incidents) ->
     incidents.post(f"/{cancelled}/cancel")
     incidents.worker()
     assert incidents.outcome(cancelled) == "cancelled on request"
-    incidents.wait_for(waiting, "handed_over")
-    assert "did you mean workflows.incidents.payout?" in incidents.platform.run(waiting)["error"]
+    # The run has its error only between two attempts to pass it on.
+    error = incidents.platform.wait(lambda: incidents.platform.run(waiting)["error"])
+    assert "did you mean workflows.incidents.payout?" in error
     incidents.post(f"/{waiting}/cancel")
     assert incidents.outcome(waiting) == "cancelled on request"
 

@@ -43,6 +43,7 @@ def check(incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Drive
     effects = sum(line.startswith("effect") for driver in drivers for line in driver.ledger.lines())
     print(f"\n{len(drivers)} programs, {effects} effects, {dict(actions)}, {len(problems)} with violations")
     if problems:
+        print(incidents.platform.api.text("stderr")[-20_000:])
         pytest.fail("\n".join(f"{tag}: {problem}" for tag, problem in problems.items()))
 
 
