@@ -70,6 +70,8 @@ def classify(error: BaseException) -> Fault | None:
         case pg.ProgramLimitExceeded() | pg.StatementTooComplex():
             # A value that is too large or too deep; the stop before a wraparound has the first code too.
             return Fault.EXHAUSTED if "wraparound" in str(cause) else None
+        case pg.IdleInTransactionSessionTimeout():
+            return Fault.UNREACHABLE  # the server has closed the connection of a process that had stalled
         case psycopg.OperationalError() | psycopg.InterfaceError():
             return Fault.REFUSED if _REFUSAL.search(str(cause)) else Fault.UNREACHABLE
     return None

@@ -6,8 +6,10 @@ import asyncio
 
 import psycopg
 import pytest
+from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from tests.support.patience import eventually
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import connect, engine_for, parse_shards, transactions
 from tocsin.store.shards.faults import Fault, classify
@@ -50,4 +52,20 @@ def test_only_faults_of_the_shard_make_it_unavailable(database_url: str) -> None
             transactions.run(shard, lambda conn, statement=statement: conn.exec_driver_sql(statement))
         with pytest.raises(ShardUnavailableError if fault else psycopg.Error):
             asyncio.run(run_in_worker(database_url, statement))
+    engine_for(shard.url).dispose()
+
+
+def test_session_that_was_idle_in_a_transaction_for_too_long_is_a_lost_connection(database_url: str) -> None:
+    (shard,) = parse_shards(f"{database_url}?connect_timeout=8").shards  # an address with its own breaker
+
+    def stall(conn: Connection) -> None:
+        pid = conn.exec_driver_sql("SELECT pg_backend_pid()").scalar()
+        conn.exec_driver_sql("SET LOCAL idle_in_transaction_session_timeout = 1")
+        eventually(
+            lambda: not observer.execute("SELECT FROM pg_stat_activity WHERE pid = %s", [pid]).rowcount
+        )
+        conn.exec_driver_sql("SELECT 1")
+
+    with connect(database_url) as observer, pytest.raises(ShardUnavailableError):
+        transactions.run(shard, stall)
     engine_for(shard.url).dispose()
