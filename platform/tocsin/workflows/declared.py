@@ -23,7 +23,7 @@ import pydantic
 from pydantic import BaseModel, ConfigDict, PydanticUserError, StringConstraints, TypeAdapter
 
 from tocsin.workflows.generics import generic_origin, implied_by, substituted, substituted_fields
-from tocsin.workflows.plain_json import ATOMS
+from tocsin.workflows.plain_json import ATOMS, sort_key
 from tocsin.workflows.rules import chapter_rules
 
 MAX_CACHED = 4096
@@ -65,15 +65,15 @@ class Declared:
         return {str(number): number for number in self._literals} if self.alternatives.keys() == {int} else {}
 
     @cached_property
-    def literal_members(self) -> list[Enum]:
-        """Members of enums in a `Literal` that pydantic does not recognize by their values."""
-        return [member for member in self._literals if isinstance(member, Enum) and member != member.value]
+    def unrecognized_members(self) -> dict[str, Enum]:
+        """Members of enums that pydantic does not recognize by their JSON, by `sort_key`.
 
-    @cached_property
-    def non_json_members(self) -> list[Enum]:
-        """Members of enums whose values JSON changes, such as a `Decimal` or a tuple."""
+        These are in a `Literal`, or have a value that JSON changes, such as a `Decimal` or a tuple.
+        """
+        members = [member for member in self._literals if isinstance(member, Enum) and member != member.value]
         enums = [cls for cls in self.alternatives if issubclass(cls, Enum)]
-        return [member for cls in enums for member in cls if type(member.value) not in ATOMS]
+        members += [member for cls in enums for member in cls if type(member.value) not in ATOMS]
+        return {sort_key(member): member for member in reversed(members)}
 
     def parametrized(self, model: BaseModel) -> type:
         """Return the declared `Page[Line]` for a `Page` with no or other type arguments; else the model's class."""

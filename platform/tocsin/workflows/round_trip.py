@@ -294,17 +294,14 @@ def _is_json_field(name: str, shape: Shape) -> bool:
     return name in shape.json_fields and chapter_rules.get().writes_json_fields
 
 
-def _unrecognized_members(declared: Declared) -> list[Enum]:
-    """Return the members of enums that pydantic does not recognize by their JSON."""
-    rules = chapter_rules.get()
-    members = declared.literal_members if rules.restores_literals else []
-    return members + declared.non_json_members if rules.restores_enums else members
+def _unrecognized_members(declared: Declared) -> dict[str, Enum]:
+    return declared.unrecognized_members if chapter_rules.get().restores_enums else {}
 
 
 def _member_for(node: Any, declared: Declared) -> Enum | None:
     """Return the unrecognized member that has this JSON; None if there is none."""
-    members = () if declared.is_union else _unrecognized_members(declared)
-    return next((member for member in members if sort_key(member) == sort_key(node)), None)
+    members = None if declared.is_union else _unrecognized_members(declared)
+    return members.get(sort_key(node)) if members else None
 
 
 def path_without_json(value: Any, declared: Declared) -> str:

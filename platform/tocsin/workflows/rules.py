@@ -47,13 +47,11 @@ class Rules:
         self.infers_type_arguments = (
             since_5  # parts of generic records may lose their classes, or are refused
         )
-        self.restores_literals = (
-            since_5  # a `Literal` cannot be read if it is an enum, or a result's numeric key
-        )
+        self.restores_literals = since_5  # a result's numeric key cannot be read as a `Literal`
         self.writes_json_fields = since_5  # a model with a field of pydantic's type `Json` cannot be read
         self.names_refused_value = since_5  # the error for a value without a JSON form lacks its place
         self.keeps_all_zones = since_5  # a `time` loses its zone, and so does a `datetime` of dateutil
-        self.restores_enums = since_5  # an enum cannot be read if its values are not JSON
+        self.restores_enums = since_5  # an enum cannot be read in a `Literal`, or if its values are not JSON
         self.prints_frozensets = since_5  # a received frozenset prints like a set
         self.refuses_misdirected_updates = since_5  # an update with the name of a signal or a query may wait
         self.refuses_unreadable_signals = (

@@ -595,6 +595,18 @@ def test_member_of_an_enum_arrives_if_its_value_is_not_json(rate: Rate) -> None:
     assert data.pack_result(taking(Rate), rate) == data.to_json(rate)
 
 
+def test_members_of_a_large_enum_are_not_encoded_again_for_each_value() -> None:
+    encoded: list[int] = []
+    code = Annotated[int, PlainSerializer(lambda number: encoded.append(number) or number)]
+    details = pydantic.create_model("Details", __config__=ConfigDict(frozen=True), code=(code, ...))
+    country = Enum("Country", {f"C{number}": details(code=number) for number in range(50)})
+    value = [country.C49] * 20
+    read(list[country], stored(list[country], value[:1]))
+    encoded.clear()
+    assert read(list[country], stored(list[country], value)) == value
+    assert set(encoded) == {49}
+
+
 class Tree(BaseModel, Generic[T]):
     value: T
     children: list[Tree[T]] = []
