@@ -22,6 +22,7 @@ BURST = 65_536
 PAUSE_SECONDS = 2.0  # pause after a burst
 TAIL_LINES = 200  # lines read after such a pause
 FINISH_SECONDS = 30.0  # limit for reading the end of the log
+END_UNREAD = "[… lines may be missing: the engine did not return the end of the log …]"
 
 
 class ContainerLog(BoundedLog):
@@ -87,9 +88,10 @@ class ContainerLog(BoundedLog):
         Its stream may have stopped early without an error, for example when the engine rotated the log.
         """
         lines: list[tuple[str, str, bytes]] = []
+        is_complete = False
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
-                await log_stream.read(
+                is_complete = await log_stream.read(
                     self._url,
                     self._container,
                     lambda *line: lines.append(line),
@@ -103,6 +105,8 @@ class ContainerLog(BoundedLog):
             self._skip()
         for line in lines[seen_count:]:
             self._append(*line)
+        if self._last and not is_complete:
+            self.keep(self._last, "tocsin", END_UNREAD)
         self.keep_end()
 
     def _skip(self) -> None:

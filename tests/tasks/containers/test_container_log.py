@@ -33,3 +33,23 @@ def test_lines_after_the_end_of_the_stream_are_stored_once(engine: DockerEngine,
     missed = [f"{number}{'x' * 90}" for number in range(1, count + 1)]
     gap = [LEFT_OUT] if count > END_LINES else []
     assert [line.text for line in chunk.lines] == ["begin", *gap, *missed[-END_LINES:]]
+
+
+@pytest.mark.slow
+def test_log_whose_end_cannot_be_read_has_a_note(engine: DockerEngine) -> None:
+    with engine.client() as client:
+        command = ["/bin/sh", "-c", "echo begin"]
+        container = client.create_container(IMAGE, command, network_disabled=True)["Id"]
+        log = ContainerLog(engine.url, container, RunKey(uuid4(), 0), 1, mask=None, limit=2_000_000)
+        try:
+            client.start(container)
+            client.wait(container)
+            asyncio.run(log.follow())
+        finally:
+            client.remove_container(container, force=True)
+    asyncio.run(log.finish())
+    (chunk,), _ = log.take(0)
+    assert [(line.stream, line.text) for line in chunk.lines] == [
+        ("stdout", "begin"),
+        ("tocsin", "[… lines may be missing: the engine did not return the end of the log …]"),
+    ]
