@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
@@ -73,6 +73,13 @@ class Pending:
     request: Event
     future: asyncio.Future[Any]
     returns: Callable[..., Any] | None  # the function whose annotation is the type of the result
+
+
+class Position(NamedTuple):
+    """Place of a decision in a history."""
+
+    input_number: int
+    earlier_decisions: int  # after that input, without the markers of patches
 
 
 class Decisions(ABC):
@@ -157,6 +164,11 @@ class Decisions(ABC):
         if self._script is not None:
             return not self._script.is_open
         return self._replaying and (self._open_after is None or len(self._decided) < self._open_after)
+
+    @property
+    def position(self) -> Position:
+        """Position of the next decision of a replay."""
+        return Position(self._input_number, len(self._decided))
 
     def start_task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Start a task of the workflow."""

@@ -333,7 +333,7 @@ class WorkflowApi:
         The function must not change the workflow.
         """
         current_workflow = current("workflow.query")
-        current_workflow.mailbox.queries[function.__name__] = messages.plain(function, "a query")
+        current_workflow.mailbox.define_query(function.__name__, messages.plain(function, "a query"))
         return function
 
     def update(self, function: Callable[P, R]) -> messages.Update[P, R]:

@@ -30,7 +30,7 @@ from typing import Any, NoReturn, cast
 from tocsin.clock import to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
-from tocsin.workflows.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending
+from tocsin.workflows.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending, Position
 from tocsin.workflows.definitions import Workflow, caller, calling_workflow
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError, describe
 from tocsin.workflows.history import (
@@ -233,10 +233,13 @@ class Execution(Decisions):
 
     def _remember(self, events: Sequence[Event]) -> None:
         """Keep the recorded results that the code needs instead of new ones."""
-        chapter, input_number = self.chapter, self.events + 1
+        chapter, input_number, decision_count = self.chapter, self.events + 1, 0
         digests: dict[int, str] = {}
         for number, event in enumerate(events, start=input_number):
-            input_number = number if event.kind in INPUTS else input_number
+            if event.kind in INPUTS or number == input_number:
+                input_number, decision_count = number, 0
+            elif event.kind is not Kind.PATCHED:
+                decision_count += 1
             if "digest" in event.data and "afterError" not in event.data:
                 digests[event.seq] = event.data["digest"]
             elif digests and event.kind is Kind.ACTIVITY_ENDED and event.seq in digests:
@@ -254,7 +257,9 @@ class Execution(Decisions):
                 case Kind.PATCHED:
                     self._changes[chapter].add(event.data["name"])
                 case Kind.UPDATED if event.data.get("refused"):
-                    self.mailbox.refusals[event.data["id"]] = event.data
+                    self.mailbox.expect_refusal(
+                        event.data, chapter, Position(input_number, decision_count - 1)
+                    )
 
     def answer(self, inputs: Sequence[Event]) -> list[Event]:
         """Pass inputs to the code in their order; return the events to add to the history.

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any
 
 from tocsin.workflows import data, messages
-from tocsin.workflows.decisions import ContinueAsNew, Decisions
+from tocsin.workflows.decisions import ContinueAsNew, Decisions, Position
 from tocsin.workflows.errors import HandlerError, describe, traceback_of
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.identity import current_update
@@ -33,6 +33,8 @@ class Mailbox:
     def __init__(self, owner: Decisions) -> None:
         self._owner_reference = weakref.ref(owner)  # a cycle would leave both to the garbage collector
         self.refusals: dict[str, dict[str, Any]] = {}  # recorded refusals of updates, by the update's ID
+        self._refusal_positions: dict[tuple[int, str], Position] = {}  # by chapter and the update's ID
+        self._search_positions: set[Position] = set()  # at which a replay searches the waiting messages
         self.survived_interruptions = 0  # of validators, whose updates were refused
         self.clear()
 
@@ -45,7 +47,7 @@ class Mailbox:
         self.delivered_names: set[str] = set()  # of signals that a replay does not postpone
         self.is_joined = False  # only the function of the last message has run, and the next message follows
         self._waiting: deque[Message] = deque()  # without a function yet, in the order of arrival
-        self._has_new_function = False  # since the waiting messages were last searched
+        self._needs_search = False  # a waiting message may have become deliverable
         self._running: set[asyncio.Task[Any]] = set()  # functions of signals and updates
         self._unanswered: dict[str, None] = {}  # IDs of updates
         self._update_ids: set[str] = set()
@@ -144,11 +146,14 @@ class Mailbox:
             self._deliver(event.kind, event.data)
 
     def deliver_waiting(self) -> bool:
-        """Deliver the waiting messages in their order if the code has defined a function; return whether it has."""
-        if not (self._has_new_function and (owner := self._owner).rules.keeps_message_order):
+        """Deliver the waiting messages in their order if a function is new or a refusal is due; else return False."""
+        if self._search_positions and (position := self._owner.position) in self._search_positions:
+            self._search_positions.remove(position)
+            self._needs_search = True
+        if not (self._needs_search and (owner := self._owner).rules.keeps_message_order):
             return False
-        waiting, self._waiting, self._has_new_function = self._waiting, deque(), False
-        while waiting and not (owner.ended or self._has_new_function):
+        waiting, self._waiting, self._needs_search = self._waiting, deque(), False
+        while waiting and not (owner.ended or self._needs_search):
             self._deliver(*waiting.popleft())
             owner.loop.run()
         self._waiting += waiting
@@ -197,7 +202,7 @@ class Mailbox:
     def define_signal(self, name: str, function: Function) -> None:
         """Set the function for signals of this name, and pass it those that arrived earlier."""
         self._owner.may_decide()
-        self.signals[name], self._has_new_function = function, True
+        self.signals[name], self._needs_search = function, True
         rules = self._owner.rules
         signals = self._deliverable() if rules.keeps_message_order else self._take_waiting(Kind.SIGNAL, name)
         for signal in signals:
@@ -250,6 +255,14 @@ class Mailbox:
 
     # Queries.
 
+    def define_query(self, name: str, function: Function) -> None:
+        """Set the function for queries of this name. A waiting update with that name is refused at the next pause."""
+        if name not in self.queries and self._owner.rules.refuses_misdirected_updates:
+            self._needs_search |= any(
+                kind is Kind.UPDATE and message["name"] == name for kind, message in self._waiting
+            )
+        self.queries[name] = function
+
     def query(self, name: str, values: data.Values) -> Any:
         """Return the result of a query as JSON. Raises LookupError for an unknown name, and the function's errors."""
         owner = self._owner
@@ -267,7 +280,13 @@ class Mailbox:
 
     def define_update(self, name: str, handler: Update[..., Any]) -> None:
         """Set the function for updates of this name."""
-        self.updates[name], self._has_new_function = handler, True
+        self.updates[name], self._needs_search = handler, True
+
+    def expect_refusal(self, refusal: dict[str, Any], chapter: int, position: Position) -> None:
+        """Repeat a recorded refusal at its position, because the replaying code may define other functions."""
+        self.refusals[refusal["id"]] = refusal
+        self._refusal_positions[chapter, refusal["id"]] = position
+        self._search_positions.add(position)
 
     def _update(self, update: dict[str, Any]) -> None:
         handler, rules = self.updates.get(update["name"]), self._owner.rules
@@ -275,7 +294,7 @@ class Mailbox:
             self._waiting.append((Kind.UPDATE, update))
         elif (error := update.get("refusal") or self._refusal(handler, update)) is not None:
             flags = {"refused": True} if rules.validates_once else {}
-            # A replay refuses an unknown update on arrival; a misdirected one may have waited for its function.
+            # Repairs and release 0.3.0 refuse an unknown update on arrival; a misdirected one may have waited.
             if handler is None and rules.awaits_own_update_function and not self._other_kind(update):
                 flags["unknown"] = True
             self._owner.decide(Kind.UPDATED, id=update["id"], error=error, **flags)
@@ -288,12 +307,20 @@ class Mailbox:
         """Return whether an update waits for its function. A name that the code does not contain is refused."""
         if self._is_closed:
             return True
-        if not handler and self._other_kind(update):
-            return not (self.updates or self._owner.rules.refuses_misdirected_updates)
-        if handler or not self._owner.rules.awaits_own_update_function:
+        owner = self._owner
+        if not owner.rules.awaits_own_update_function:
             return not self.updates
-        if self._owner.is_replaying:
-            return not self.refusals.get(update["id"], {}).get("unknown")
+        if owner.is_replaying:
+            if position := self._refusal_positions.get((owner.chapter, update["id"])):
+                return owner.position < position
+            if update["id"] not in self.refusals:
+                return handler is None
+        if handler:
+            return False
+        if self._other_kind(update):
+            return not (self.updates or owner.rules.refuses_misdirected_updates)
+        if owner.is_replaying:
+            return not self.refusals[update["id"]].get("unknown")
         return self._has_name(update)
 
     def _other_kind(self, update: dict[str, Any]) -> str | None:

@@ -236,3 +236,73 @@ def test_update_whose_request_follows_the_end_is_not_answered() -> None:
     flow = HandedOver(confirming)
     flow.give(flow.message(Kind.UPDATE, "confirm", True))
     assert [event.kind for event in flow.history[1:]] == [Kind.UPDATE, Kind.SUCCEEDED]
+
+
+def with_discount(kind: str | None):
+    """Return a release in which `discount` is this kind of message, from its second step on."""
+
+    async def checkout(define=lambda: None) -> str:
+        await echo("first")
+        workflow.patched("marker")  # an event that is no decision in a replay
+        define()
+
+        @workflow.query
+        def total() -> None: ...
+
+        await echo("second")
+        return await echo("paid")
+
+    async def discounted_checkout() -> str:
+        def discount() -> None: ...
+
+        return await checkout(lambda: getattr(workflow, kind)(discount))
+
+    async def plain_checkout() -> str:
+        def pay() -> None: ...
+
+        return await checkout(lambda: workflow.signal(pay))
+
+    return workflow(discounted_checkout if kind else plain_checkout)
+
+
+def deploy(flow: HandedOver, definition) -> None:
+    flow.workflow, flow.execution = definition, taken_over(definition, flow.history)
+
+
+def answers(flow: HandedOver) -> list[dict]:
+    return [event.data for event in flow.history if event.kind is Kind.UPDATED]
+
+
+@pytest.mark.parametrize("next_kind", [None, "update"])
+def test_waiting_update_is_refused_once_after_a_rollback_of_its_function(next_kind: str | None) -> None:
+    flow = HandedOver(with_discount("update"))
+    flow.give(flow.message(Kind.UPDATE, "discount"))
+    deploy(flow, with_discount(None))
+    flow.go_on()
+    deploy(flow, with_discount(next_kind))
+    assert flow.result() == "paid"
+    assert [answer["error"] for answer in answers(flow)] == [
+        "this workflow has no update discount; it has: none"
+    ]
+
+
+@pytest.mark.parametrize("next_kind", [None, "update", "signal", "query"])
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize("kind", ["signal", "query"])
+def test_refusal_of_a_misdirected_update_survives_a_deployment(
+    kind: str, is_early: bool, next_kind: str | None
+) -> None:
+    flow = HandedOver(with_discount(kind))
+    if not is_early:
+        flow.go_on()
+    assert f"discount is a {kind}" in flow.update("discount")["error"]
+    deploy(flow, with_discount(next_kind))
+    assert (flow.result(), len(answers(flow))) == ("paid", 1)
+
+
+def test_late_refusal_of_release_0_3_is_replayed() -> None:
+    flow = HandedOver(with_discount("signal"))
+    flow.update("discount")["unknown"] = True
+    flow.history[0].data["rules"] = 4
+    deploy(flow, flow.workflow)
+    assert flow.result() == "paid"
