@@ -94,13 +94,50 @@ def answer_of(name: str | Callable[..., Any], value: Any) -> Any:
 
 
 def start_request(
-    workflow: Workflow[..., Any] | Start[Any] | str, args: tuple[Any, ...], keywords: dict[str, Any]
+    workflow: Workflow[..., Any] | Start[Any] | str,
+    args: tuple[Any, ...],
+    keywords: dict[str, Any],
+    wait_timeout: object = None,
 ) -> tuple[Workflow[..., Any] | str, dict[str, Any]]:
     """Return the workflow and the body of POST /workflows for the arguments of `start_workflow`."""
     fields = {name: value for name, value in keywords.items() if name in _OPTIONS}
     arguments = {name: value for name, value in keywords.items() if name not in _OPTIONS}
-    workflow, args, arguments = with_own_arguments(workflow, args, arguments)
-    return workflow, start_body(workflow, args, fields | split(workflow, arguments))
+    definition, args, arguments = with_own_arguments(workflow, args, arguments)
+    if definition is workflow and not isinstance(definition, str):
+        options = fields | {"wait_timeout": wait_timeout}
+        _warn_about_hidden_parameters(definition.function, len(args), arguments.get("kwargs", {}), options)
+    return definition, start_body(definition, args, fields | split(definition, arguments))
+
+
+def _warn_about_hidden_parameters(
+    function: Callable[..., Any], arg_count: int, kwargs: Mapping[str, Any], options: Mapping[str, Any]
+) -> None:
+    """Warn about each option that has the name of a parameter without an argument."""
+    for name in _keyword_parameters(function, arg_count):
+        if options.get(name) is not None and name not in kwargs:
+            _warn(
+                f"{name} is an option of the start, so the workflow's parameter {name} does not get its value: "
+                f"pass arguments with {function.__name__}.with_args({name}=…)"
+            )
+
+
+@lru_cache(maxsize=1024)
+def _keyword_parameters(function: Callable[..., Any], arg_count: int) -> tuple[str, ...]:
+    """Return the parameters that accept a keyword after this number of positional arguments."""
+    return tuple(
+        parameter.name
+        for place, parameter in enumerate(inspect.signature(function).parameters.values())
+        if parameter.kind is parameter.KEYWORD_ONLY
+        or (parameter.kind is parameter.POSITIONAL_OR_KEYWORD and place >= arg_count)
+    )
+
+
+def _warn(text: str) -> None:
+    """Warn at the line that has called the client."""
+    frame, level = inspect.currentframe(), 1
+    while frame and frame.f_globals.get("__name__", "").startswith("tocsin.client."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, stacklevel=level)
 
 
 def start_names(keywords: Mapping[str, Any]) -> dict[str, str]:
@@ -120,7 +157,7 @@ def start_body(
     fields = {_FIELDS.get(name, name): value for name, value in options.items() if value is not None}
     kwargs = dict(fields.pop("kwargs", {}))
     for problem in unused_id_rules(fields.get("id"), fields.get("ifRunning"), fields.get("ifEnded")):
-        warnings.warn(f"{problem.detail}: {problem.fix}", stacklevel=4)
+        _warn(f"{problem.detail}: {problem.fix}")
     for name in ("timeout", "delay"):
         if isinstance(fields.get(name), timedelta):
             fields[f"{name}Sec"] = fields.pop(name).total_seconds()
@@ -287,7 +324,7 @@ def _with_sealed_workflow(job: Mapping[str, Any], workflow: dict[str, Any]) -> M
             problem = (
                 f"{match[0]} is not replaced inside an encrypted argument: pass it as an argument of its own"
             )
-            warnings.warn(problem, stacklevel=4)
+            _warn(problem)
         return encrypted
 
     plain = job["task"]["workflow"]

@@ -675,7 +675,7 @@ class Client:
         The arguments are those of `start_workflow`, so `timeout` limits the workflow. After `wait_timeout`,
         StillRunningError is raised and the workflow continues.
         """
-        definition, body = payloads.start_request(workflow, args, options)
+        definition, body = payloads.start_request(workflow, args, options, wait_timeout)
         timeout, end = wire.deadline(wait_timeout)
         response = self._post_and_wait(
             "/workflows", body, wire.poll_seconds(end), payloads.start_names(options)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from datetime import date, datetime
 
 import pytest
@@ -159,3 +160,36 @@ def test_model_in_a_job_is_refused_with_its_conversion(client: Client) -> None:
 
     with pytest.raises(TypeError, match=r'pass its model_dump\(mode="json"\)'):
         client.create_job({"name": "a", "task": {"workflow": {"name": "shop.pay", "args": [Line()]}}})
+
+
+@workflow
+async def transfer(account: str, owner: str = "bank", wait_timeout: float = 5) -> None: ...
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        lambda client: client.start_workflow(transfer, "7", owner="ada"),
+        lambda client: client.start_workflows([{"workflow": transfer, "args": ["7"], "owner": "ada"}]),
+    ],
+)
+def test_option_that_hides_a_parameter_warns_its_caller(client: Client, start) -> None:
+    with pytest.warns(UserWarning, match=r"owner is an option .* transfer\.with_args\(owner=…\)") as caught:
+        start(client)
+    assert [warning.filename for warning in caught] == [__file__]
+
+
+def test_wait_timeout_that_hides_a_parameter_warns(client: Client) -> None:
+    with (
+        warnings.catch_warnings(action="error"),
+        pytest.raises(UserWarning, match="wait_timeout is an option"),
+    ):
+        client.execute_workflow(transfer, "7", wait_timeout=0.01)
+
+
+def test_option_next_to_an_explicit_argument_does_not_warn(client: Client, recwarn) -> None:
+    client.start_workflow(transfer, "7", "ada", owner="billing")
+    client.start_workflow(transfer, "7", kwargs={"owner": "ada"}, owner="billing")
+    client.start_workflow(transfer.with_args("7"), owner="billing")
+    client.start_workflow(transfer, "7", tier="batch")
+    assert not [warning for warning in recwarn if warning.category is UserWarning]
