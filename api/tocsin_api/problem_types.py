@@ -121,8 +121,8 @@ TYPES: dict[str, ProblemType] = {
             "workflow_id_taken",
             409,
             "Workflow ID already in use",
-            "A workflow with this ID is running or has ended, and the request does not allow another run; or the ID "
-            "is the name of a declared job.",
+            "A workflow with this ID is running or has ended, and the request does not allow another run; the ID "
+            "is the name of a declared job; or a later start has replaced the call of the run to retry.",
             "use another ID, or set `ifRunning` and `ifEnded`",
         ),
         _type(

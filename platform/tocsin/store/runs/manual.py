@@ -25,7 +25,7 @@ from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
 from tocsin.ids import RunKey, partition_of, run_id
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
 from tocsin.store.jobs import JobRef, records
-from tocsin.store.runs import sql
+from tocsin.store.runs import earlier_starts, sql
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import jobs, runs, triggers
 from tocsin.store.shards.arrays import key_arguments, run_arguments
@@ -116,9 +116,10 @@ def rerun(
             code="run_not_final",
             fix="wait until it has ended, or cancel it first",
         )
-    task = run.changed_task
+    task, ref = run.changed_task, JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
+    if run.task_kind == WORKFLOW:  # a reset has the call in its history
+        task = None if may_be_live else earlier_starts.task_for_retry(conn, key, records.get(conn, ref), task)
     if change is not None:
-        ref = JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
         document = records.get(conn, ref).document
         task = change(document if task is None else {**document, "task": task})
     new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)

@@ -80,6 +80,11 @@ UPDATE runs SET started_at = clock_timestamp(), labels = %(labels)s, kept_time =
 WHERE {_RUN}
 """
 SET_START_KEY = f"UPDATE runs SET start_key = %(start_key)s WHERE {_RUN}"
+# Index: also workflow_events_pkey. A failed run always needs its call, because a redrive can follow any later start.
+KEEP_CALL = f"""
+UPDATE runs SET changed_task = %(task)s::json WHERE {_RUN} AND (%(is_replaced)s OR status = 'failed')
+  AND NOT EXISTS (SELECT FROM workflow_events WHERE {_RUN} AND number = 1)
+"""
 
 # Index: runs_queued, runs_leased. In the target of a move; see `moves/sql.py`: SETTLE_PARTITIONS.
 SETTLE_QUEUED = """

@@ -22,7 +22,7 @@ from tocsin.model.status import FINAL, Overlap, RunStatus
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import JobRef, workflow_id_locks
-from tocsin.store.runs import cancellation, manual
+from tocsin.store.runs import cancellation, earlier_starts, manual
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import live_runs, runs, workflow_jobs
 from tocsin.store.shards.arrays import run_arguments
@@ -86,9 +86,11 @@ def start(
         start_key = start_key and hash_of(start_key, previous or str(key))
         if status not in FINAL:
             cancellation.cancel(conn, key, "another workflow was started with its ID")
-    job_edits.edit(
+    edited = job_edits.edit(
         conn, ref, lambda _: doc.document(), lambda version: _unchanged(job, version), declares=False
     )
+    if last is not None:
+        earlier_starts.keep_call(conn, last[0], job.document["task"], edited.document["task"])
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
     return _start_run(conn, ref, doc, retention, delay, start_key), True
