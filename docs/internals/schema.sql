@@ -307,7 +307,7 @@ CREATE TABLE workflow_events (
     data jsonb NOT NULL,
     PRIMARY KEY (partition_id, job_id, scheduled_at, number)
 ) PARTITION BY RANGE (scheduled_at);
--- For store/workflows/messages.py (_UPDATE, _ANSWERS); store/workflows/waiting.py (_READY).
+-- For store/workflows/messages.py (_UPDATE, _EARLIER_UPDATE, _ANSWERS); store/workflows/waiting.py (_READY).
 CREATE INDEX workflow_events_updates ON workflow_events (partition_id, job_id, scheduled_at, (data ->> 'id')) WHERE kind = ANY (ARRAY['update', 'updated']);
 
 -- Messages and results that are not in the history of their workflow yet.

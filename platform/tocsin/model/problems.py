@@ -44,6 +44,7 @@ _SYNONYMS = {
 _BOUNDS = ("gt", "ge", "lt", "le")
 _PATTERNS = {
     "name": "use letters, digits, `.`, `_` and `-`, a letter or digit first and last, and at most 128 characters",
+    "id": "use letters, digits, `.`, `_`, `:` and `-`, a letter or digit first, and at most 128 characters",
     "key": "use 1 to 200 ASCII characters without spaces",
     "pool": "use lower-case letters, digits and `-`, a letter first, no `-` last, and at most 32 characters",
     **dict.fromkeys(("from", "to"), "write a time of day with two digits each, such as `07:00`"),
@@ -166,10 +167,10 @@ def _fix(
         return _instead(path, model, raw)
     if kind == "invalid-json-value":
         return json_instead(_value_at(path, raw))
-    if kind == "string_pattern_mismatch" and name in _PATTERNS:
-        return _PATTERNS[name]
     if kind == "string_pattern_mismatch" and context.get("pattern") == NAME_PATTERN:
         return _PATTERNS["name"]
+    if kind == "string_pattern_mismatch" and name in _PATTERNS:
+        return _PATTERNS[name]
     template = FIXES.get(kind)
     if template is None:
         return f"change {name} to a value that `tocsin help api` describes"

@@ -12,6 +12,7 @@ from tocsin.client.substitute import unsupported
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey, format_job_id
 from tocsin.model.responses import RunOut
+from tocsin.workflows import update_ids
 from tocsin.workflows.activity_context import Messenger
 from tocsin.workflows.definitions import workflows
 from tocsin.workflows.errors import describe
@@ -129,11 +130,12 @@ class Run:
             raise unsupported(f"another attempt of workflow {self.workflow_id} after {end.data['error']!r}")
 
     def send(self, message: Event) -> None:
-        """Deliver a message; an update only once for each ID. Raises ConflictError `workflow_ended`."""
+        """Deliver a message; an update only once for each ID. Raises ConflictError, InvalidError."""
         if message.kind is Kind.QUERY:
             self._queries[message.data["id"]] = message.data
-        elif message.kind is Kind.UPDATE and self.was_asked(message.data["id"]):
-            return
+        elif message.kind is Kind.UPDATE and (earlier := self._update_with(message.data["id"])):
+            if earlier["name"] != message.data["name"]:
+                raise update_ids.reused(earlier["id"], earlier["name"])
         elif self.ended:
             detail = f"workflow {self.workflow_id} has ended"
             raise ConflictError(detail, code="workflow_ended", fix="read its result")
@@ -153,7 +155,10 @@ class Run:
 
     def was_asked(self, answer_id: str) -> bool:
         """Return whether a query or an update has this ID."""
-        return answer_id in self._queries or any(sent.data.get("id") == answer_id for sent in self._messages)
+        return answer_id in self._queries or self._update_with(answer_id) is not None
+
+    def _update_with(self, update_id: str) -> dict[str, Any] | None:
+        return next((sent.data for sent in self._messages if sent.data.get("id") == update_id), None)
 
     def answer(self, answer_id: str) -> dict[str, Any] | None:
         """Return the result or error of a query or an update; None if it has none yet."""

@@ -70,6 +70,7 @@ def story(client):
     yield run.query("status"), outcome(run.query, "unknown"), outcome(run.result, 0)
     yield run.update("look", "Ada"), outcome(run.update, "look", "nobody"), outcome(run.update, "unknown")
     yield [run.with_options(id="same", timeout=PATIENCE).update("look", "Bob") for _ in range(2)]
+    yield outcome(run.with_options(id="same").update, "other")
     yield outcome(run.answer, id="unknown"), outcome(client.workflow, "unknown")
     yield outcome(start, "a"), outcome(start, "not valid"), outcome(start, "b", pool="not valid")
     yield start("a", if_running="use", signal=("decide", "yes")).run_id == run.run_id

@@ -122,3 +122,39 @@ def test_message_with_another_key_is_refused_by_name(incidents: Incidents) -> No
         )
         == 2
     )
+
+
+def _problem_code(response: dict) -> str:
+    return response["errors"][0]["code"]
+
+
+@pytest.mark.slow
+def test_id_of_an_update_with_another_name_is_refused(incidents: Incidents) -> None:
+    incidents.start("counter")
+    incidents.post("/counter/update", name="add", id="first")
+    assert _problem_code(incidents.post("/counter/update", name="remove", id="first")) == "update_id_reused"
+    incidents.worker()
+    for count in range(2, 6):  # until its chapter has been removed
+        assert incidents.answer("counter", "update", "add", id="first") == 1
+        assert (
+            _problem_code(incidents.post("/counter/update", name="remove", id="first")) == "update_id_reused"
+        )
+        assert incidents.answer("counter", "update", "add") == count
+
+
+@pytest.mark.slow
+def test_update_of_a_failed_attempt_does_not_report_success_again(incidents: Incidents) -> None:
+    incidents.worker()
+    incidents.start(
+        "fails_before_its_next_chapter", tag="order", retryPolicy={"maxAttempts": 2, "initial": "0s"}
+    )
+    refusal = incidents.answer("order", "update", "remove", id="refused")
+    assert incidents.answer("order", "update", "add", id="undone") == 1
+    incidents.platform.wait(lambda: incidents.count("kind = 'continued'", "workflow_events"))
+    incidents.ledger("order").fix()
+    for count in range(1, 5):  # until its chapter has been removed
+        assert _problem_code(incidents.post("/order/update", name="add", id="undone")) == "update_undone"
+        assert incidents.answer("order", "update", "remove", id="refused") == refusal
+        assert incidents.answer("order", "update", "add", id=str(count)) == count
+        assert incidents.answer("order", "update", "add", id="1") == 1
+    assert not incidents.count("kind = 'failed'", "workflow_events")

@@ -55,8 +55,13 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
 ), updates AS (
     INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)
     SELECT partition_id, job_id, scheduled_at, -number, kind, at,
-           CASE kind WHEN 'update' THEN jsonb_build_object('id', data -> 'id') ELSE data END
-    FROM forgotten WHERE kind IN ('update', 'updated')
+           CASE kind WHEN 'update' THEN jsonb_build_object('id', data -> 'id', 'name', data -> 'name') ELSE data END
+           || CASE WHEN is_undone THEN jsonb_build_object('undone', true) ELSE jsonb_build_object() END
+    FROM (
+        SELECT *, min(number) FILTER (WHERE kind = 'failed') OVER later
+                  = min(number) FILTER (WHERE kind IN ('failed', 'continued')) OVER later AS is_undone
+        FROM forgotten WINDOW later AS (PARTITION BY partition_id, job_id, scheduled_at ORDER BY number DESC)
+    ) e WHERE kind IN ('update', 'updated')
 ), read AS (
     DELETE FROM workflow_inbox i USING held h
     WHERE i.partition_id = h.partition_id AND i.job_id = h.job_id AND i.scheduled_at = h.scheduled_at

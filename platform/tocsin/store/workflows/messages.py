@@ -29,6 +29,7 @@ from tocsin.store.shards.transactions import BusyError, StaleReadError, database
 from tocsin.store.transitions.workflows import PAUSE, RESUME
 from tocsin.store.workflows import ended, lookup, sql
 from tocsin.store.workflows.waiting import AwaitedEvent
+from tocsin.workflows import update_ids
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import MESSAGES, Event, Kind
 
@@ -51,12 +52,23 @@ WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
   AND kind IN ('update', 'updated') AND data ->> 'id' = :id
 ORDER BY kind DESC LIMIT 1
 """)
-# Index: workflow_inbox_pkey. Finds an update in the script of a repair that no worker has stored yet.
-_UPDATE_IN_SCRIPT = text("""
-SELECT item FROM workflow_inbox
-WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AND kind = 'repair'
-  AND data -> 'steps' @> jsonb_build_array(
-      jsonb_build_object('kind', 'update', 'data', jsonb_build_object('id', CAST(:id AS text))))
+_OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at"
+# Index: workflow_events_updates, the primary keys. Cost: the rest of the update's chapter.
+# Finds an update in the history, in the inbox, or in the script of a repair that no worker has stored yet. It is
+# undone if its chapter has failed and another attempt follows. Events of removed chapters have negative numbers.
+_EARLIER_UPDATE = text(f"""
+SELECT max(data ->> 'name') AS name, bool_or(CASE WHEN number < 0 THEN data ? 'undone' ELSE (
+    SELECT kind = 'failed'
+           AND (data ? 'retryAt' OR EXISTS (SELECT FROM workflow_events WHERE {_OF_RUN} AND number > e.number))
+    FROM workflow_events e WHERE {_OF_RUN} AND number > u.number AND kind IN ('failed', 'continued')
+    ORDER BY number LIMIT 1
+) END) AS is_undone
+FROM workflow_events u WHERE {_OF_RUN} AND kind IN ('update', 'updated') AND data ->> 'id' = :id HAVING count(*) > 0
+UNION ALL
+SELECT data ->> 'name', false FROM workflow_inbox WHERE {_OF_RUN} AND kind = 'update' AND item = :id
+UNION ALL
+SELECT step #>> '{{data,name}}', false FROM workflow_inbox, jsonb_array_elements(data -> 'steps') step
+WHERE {_OF_RUN} AND kind = 'repair' AND step ->> 'kind' = 'update' AND step #>> '{{data,id}}' = :id
 """)
 # Index: jobs_pkey, workflow_inbox_pkey, workflow_events_updates.
 _ANSWERS = """
@@ -128,13 +140,10 @@ def ask(
     """Send a query or an update; return the ID of its answer, for `reply`.
 
     An update whose ID the workflow has received is not sent again. A workflow that has ended answers queries from its
-    history. Raises ConflictError `workflow_ended` for an update.
+    history. Raises ConflictError `workflow_ended` and InvalidError for an update.
     """
-    if update_id is not None:
-        conn.execute(select(runs.c.status).where(run_condition(key)).with_for_update(key_share=True))
-        parameters = key_parameters(key) | {"id": update_id}
-        if any(conn.execute(statement, parameters).first() for statement in (_UPDATE, _UPDATE_IN_SCRIPT)):
-            return update_id
+    if update_id is not None and _is_repetition(conn, key, update_id, name):
+        return update_id
     answer_id = update_id or uuid4().hex
     data = {"id": answer_id, "name": name, "args": args, "kwargs": kwargs}
     try:
@@ -144,6 +153,19 @@ def ask(
             raise
         ended.ask(conn, key, answer_id, with_text(data))
     return answer_id
+
+
+def _is_repetition(conn: Connection, key: RunKey, update_id: str, name: str) -> bool:
+    """Return whether the workflow has this update. Raises InvalidError if its outcome would mislead the sender."""
+    conn.execute(select(runs.c.status).where(run_condition(key)).with_for_update(key_share=True))
+    parameters = key_parameters(key) | {"id": update_id}
+    if (earlier := conn.execute(_EARLIER_UPDATE, parameters).first()) is None:
+        return False
+    if earlier.name not in (None, name):
+        raise update_ids.reused(update_id, earlier.name)
+    if earlier.is_undone and "error" not in conn.execute(_UPDATE, parameters).one().data:
+        raise update_ids.undone(update_id)
+    return True
 
 
 def reply(conn: Connection, key: RunKey, answer_id: str) -> Reply:
