@@ -256,6 +256,8 @@ class Execution(Decisions):
                         self._recorded_ids.setdefault(event.seq, ids)
                 case Kind.PATCHED:
                     self._changes[chapter].add(event.data["name"])
+                case Kind.REFUSED if decision_count == 1:
+                    self.mailbox.expect_refused_signal(event.data, input_number)
                 case Kind.UPDATED if event.data.get("refused"):
                     self.mailbox.expect_refusal(
                         event.data, chapter, Position(input_number, decision_count - 1)

@@ -34,6 +34,7 @@ class Mailbox:
         self._owner_reference = weakref.ref(owner)  # a cycle would leave both to the garbage collector
         self.refusals: dict[str, dict[str, Any]] = {}  # recorded refusals of updates, by the update's ID
         self._refusal_positions: dict[tuple[int, str], Position] = {}  # by chapter and the update's ID
+        self._signal_refusals: dict[int, dict[str, Any]] = {}  # by the number of the input that they follow
         self._search_positions: set[Position] = set()  # at which a replay searches the waiting messages
         self.survived_interruptions = 0  # of validators, whose updates were refused
         self.clear()
@@ -142,8 +143,17 @@ class Mailbox:
 
     def receive(self, event: Event) -> None:
         """Start the function of a message, refuse the message, or let it wait."""
-        if not self._postpones(event.data):
-            self._deliver(event.kind, event.data)
+        message, refusal = event.data, self._signal_refusals.pop(self._owner.events, None)
+        # After a signal that had no function, the refusal may be that of an earlier one.
+        if (
+            refusal
+            and refusal["name"] == message["name"]
+            and "known" in message
+            and "unhandled" not in message
+        ):
+            message = message | {"refusal": refusal["error"]}
+        if not self._postpones(message):
+            self._deliver(event.kind, message)
 
     def deliver_waiting(self) -> bool:
         """Deliver the waiting messages in their order if a function is new or a refusal is due; else return False."""
@@ -211,6 +221,10 @@ class Mailbox:
                 self._start(self._handle(function, signal))
             elif (coroutine := self._call(function, signal)) is not None:
                 self._start(self._finish(coroutine, signal))
+
+    def expect_refused_signal(self, refusal: dict[str, Any], input_number: int) -> None:
+        """Repeat the recorded refusal of a signal on its arrival, also if its function now accepts the arguments."""
+        self._signal_refusals[input_number] = refusal
 
     def _deliverable(self) -> Iterator[dict[str, Any]]:
         """Remove and yield the first waiting signals whose functions can run now; others wait for the next pause."""

@@ -306,3 +306,30 @@ def test_late_refusal_of_release_0_3_is_replayed() -> None:
     flow.history[0].data["rules"] = 4
     deploy(flow, flow.workflow)
     assert flow.result() == "paid"
+
+
+def till(*, has_currency: bool):
+    async def payments() -> list[int]:
+        amounts: list[int] = []
+
+        def pay(cents: int) -> None:
+            amounts.append(cents)
+
+        def pay_in(cents: int, currency: str = "USD") -> None:
+            amounts.append(cents)
+
+        pay_in.__name__ = "pay"
+        workflow.signal(pay_in if has_currency else pay)
+        await asyncio.sleep(1)
+        return amounts
+
+    return workflow(payments)
+
+
+def test_refused_signal_stays_refused_when_new_code_accepts_its_arguments() -> None:
+    flow = HandedOver(till(has_currency=False))
+    flow.signal("pay", 1)
+    flow.signal("pay", 2, "EUR")
+    deploy(flow, till(has_currency=True))
+    flow.signal("pay", 3, "EUR")
+    assert flow.result() == [1, 3]
