@@ -105,6 +105,10 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     async def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
     async def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
         """Send a signal, given by its name or by a method that declares its types: `Basket.close`."""
+        if self._options.get("id") is not None:
+            payloads.warn(
+                "an ID has no effect on a signal, so a repeated one is received twice: use an update"
+            )
         body = payloads.message(name, args, kwargs)
         await self._client._call("POST", f"{workflow_path(self.run_id)}/signal", body)
 

@@ -31,7 +31,7 @@ _OPTIONS = frozenset({"id", "if_running", "if_ended", "signal", "update", "label
 _SENT = frozenset({"kwargs", "ifRunning", "ifEnded"})  # options that the API spells differently
 
 
-# These keywords are options, unless the workflow's function has a parameter of the same name.
+# These keywords are options, unless the workflow's function has such a parameter and no other argument for it.
 _LIMITS = frozenset({"timeout", "retry_policy", "concurrency", "context", "delay"})
 
 
@@ -103,7 +103,9 @@ def start_request(
     fields = {name: value for name, value in keywords.items() if name in _OPTIONS}
     arguments = {name: value for name, value in keywords.items() if name not in _OPTIONS}
     definition, args, arguments = with_own_arguments(workflow, args, arguments)
-    if definition is workflow and not isinstance(definition, str):
+    if definition is not workflow:  # `with_args` has the arguments
+        fields |= {name: arguments.pop(name) for name in keywords if name in _LIMITS}
+    elif not isinstance(definition, str):
         options = fields | {"wait_timeout": wait_timeout}
         _warn_about_hidden_parameters(definition.function, len(args), arguments.get("kwargs", {}), options)
     return definition, start_body(definition, args, fields | split(definition, arguments))
@@ -115,7 +117,7 @@ def _warn_about_hidden_parameters(
     """Warn about each option that has the name of a parameter without an argument."""
     for name in _keyword_parameters(function, arg_count):
         if options.get(name) is not None and name not in kwargs:
-            _warn(
+            warn(
                 f"{name} is an option of the start, so the workflow's parameter {name} does not get its value: "
                 f"pass arguments with {function.__name__}.with_args({name}=…)"
             )
@@ -132,7 +134,7 @@ def _keyword_parameters(function: Callable[..., Any], arg_count: int) -> tuple[s
     )
 
 
-def _warn(text: str) -> None:
+def warn(text: str) -> None:
     """Warn at the line that has called the client."""
     frame, level = inspect.currentframe(), 1
     while frame and frame.f_globals.get("__name__", "").startswith("tocsin.client."):
@@ -157,7 +159,7 @@ def start_body(
     fields = {_FIELDS.get(name, name): value for name, value in options.items() if value is not None}
     kwargs = dict(fields.pop("kwargs", {}))
     for problem in unused_id_rules(fields.get("id"), fields.get("ifRunning"), fields.get("ifEnded")):
-        _warn(f"{problem.detail}: {problem.fix}")
+        warn(f"{problem.detail}: {problem.fix}")
     for name in ("timeout", "delay"):
         if isinstance(fields.get(name), timedelta):
             fields[f"{name}Sec"] = fields.pop(name).total_seconds()
@@ -245,7 +247,7 @@ def split(workflow: Workflow[..., Any] | str, options: dict[str, Any]) -> dict[s
     """
     if isinstance(workflow, str):
         return options
-    api_fields = _SENT | _limits_of(workflow.function)
+    api_fields = _SENT | _limits_of(workflow.function) | _LIMITS.intersection(options.get("kwargs", ()))
     fields = {name: value for name, value in options.items() if name in api_fields}
     arguments = {name: value for name, value in options.items() if name not in api_fields}
     return {**fields, "kwargs": {**fields.get("kwargs", {}), **arguments}}
@@ -324,7 +326,7 @@ def _with_sealed_workflow(job: Mapping[str, Any], workflow: dict[str, Any]) -> M
             problem = (
                 f"{match[0]} is not replaced inside an encrypted argument: pass it as an argument of its own"
             )
-            _warn(problem)
+            warn(problem)
         return encrypted
 
     plain = job["task"]["workflow"]

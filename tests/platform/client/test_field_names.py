@@ -193,3 +193,8 @@ def test_option_next_to_an_explicit_argument_does_not_warn(client: Client, recwa
     client.start_workflow(transfer.with_args("7"), owner="billing")
     client.start_workflow(transfer, "7", tier="batch")
     assert not [warning for warning in recwarn if warning.category is UserWarning]
+
+
+def test_id_on_a_signal_warns(client: Client) -> None:
+    with pytest.warns(UserWarning, match="an ID has no effect on a signal"):
+        client.start_workflow("shop.pay").with_options(id="tip-1").signal("tip", 5)

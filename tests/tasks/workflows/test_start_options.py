@@ -130,3 +130,13 @@ def test_job_accepts_every_form_of_celery_task(monkeypatch: pytest.MonkeyPatch) 
     for task in (app.task(close, name="lazy"), shared_task(name="shared")(close), task_class):
         declare.job("0 3 * * *")(task)
     assert [job["name"] for job in declare.declared()] == ["lazy", "shared", "class"]
+
+
+def test_option_does_not_replace_an_explicit_argument() -> None:
+    @workflow
+    async def remind(*, timeout: int = 1, delay: int = 2) -> None: ...
+
+    _, body = payloads.start_request(remind.with_args(timeout=7), (), {"timeout": "10m", "delay": "1h"})
+    assert (body["kwargs"], body["timeout"], body["delay"]) == ({"timeout": 7}, "10m", "1h")
+    _, body = payloads.start_request(remind, (), {"kwargs": {"timeout": 7}, "timeout": "10m"})
+    assert (body["kwargs"], body["timeout"]) == ({"timeout": 7}, "10m")
