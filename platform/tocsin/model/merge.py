@@ -8,6 +8,7 @@ replaces the corresponding field instead of being added to it. The merged docume
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any
 
 from tocsin.model.workflow_limits import patched_limits
@@ -47,6 +48,18 @@ def field_of(key: object) -> str:
     return re.sub(r"_([a-z])", lambda match: match[1].upper(), str(key)).removesuffix("Sec")
 
 
+def _header_of(key: object) -> str:
+    return str(key).lower()
+
+
+def _respelled(
+    fields: dict[str, Any], patch: dict[str, Any], name_of: Callable[[object], str]
+) -> dict[str, Any]:
+    """Return the fields with the patch's spelling of each name."""
+    spelled = {name_of(key): key for key in patch}
+    return {key if key in patch else spelled.get(name_of(key), key): value for key, value in fields.items()}
+
+
 def merge(target: Any, patch: Any, *, spellings: bool = False, keeps_null: bool = False) -> Any:
     """Return the target with the patch applied; neither is changed.
 
@@ -56,10 +69,7 @@ def merge(target: Any, patch: Any, *, spellings: bool = False, keeps_null: bool 
         return patch
     result = dict(target) if isinstance(target, dict) else {}
     if spellings:
-        spelled = {field_of(key): key for key in patch}
-        result = {
-            key if key in patch else spelled.get(field_of(key), key): value for key, value in result.items()
-        }
+        result = _respelled(result, patch, field_of)
     for key, value in patch.items():
         if value is None and not keeps_null:
             result.pop(key, None)
@@ -77,6 +87,9 @@ def overlay(under: dict[str, Any], over: dict[str, Any], *, keeps_null: bool = F
     task, new_task = under.get("task"), over.get("task")
     if isinstance(task, dict) and isinstance(new_task, dict) and any(new_task.values()):
         under = under | {"task": {kind: task[kind] for kind in new_task if kind in task}}
+        match task, new_task:
+            case {"http": {"headers": dict(headers)} as http}, {"http": {"headers": dict(new_headers)}}:
+                under["task"]["http"] = {**http, "headers": _respelled(headers, new_headers, _header_of)}
     merged: dict[str, Any] = merge(under, over, spellings=True, keeps_null=keeps_null)
     if isinstance(limit := over.get("concurrency"), dict):
         concurrency = merged["concurrency"]

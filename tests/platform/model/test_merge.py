@@ -30,3 +30,18 @@ def test_patched_key_has_the_defaults_of_a_new_job(limit: dict[str, Any]) -> Non
     job = {"name": "a", "task": {"http": {"url": "http://127.0.0.1:1/"}}}
     patched = parse_job(merge_job(parse_job(job).document(), {"concurrency": limit}))
     assert patched.concurrency == parse_job(job | {"concurrency": limit}).concurrency
+
+
+@pytest.mark.parametrize(
+    ("kind", "patch", "expected"),
+    [
+        ("http", {"x-key": "new"}, {"x-key": "new"}),
+        ("http", {"x-key": None}, {}),
+        ("http", {"x-key": "new", "X-Key": None}, {"x-key": "new"}),
+        ("celery", {"x-key": "new"}, {"X-Key": "old", "x-key": "new"}),
+    ],
+)
+def test_http_header_is_patched_in_any_case(kind: str, patch: dict, expected: dict) -> None:
+    job = {"task": {kind: {"headers": {"X-Key": "old"}}}}
+    assert merge_job(job, {"task": {kind: {"headers": patch}}})["task"][kind]["headers"] == expected
+    assert job["task"][kind]["headers"] == {"X-Key": "old"}
