@@ -96,4 +96,9 @@ def warn_about_runs(response: Mapping[str, Any] | None) -> None:
     """Print the warnings that only the server can find, because they depend on the runs of a job."""
     for warning in (response or {}).get("warnings", ()):
         if warning["code"] in _RUN_WARNINGS:
-            note(f"warning: {warning['detail']}; {warning['fix']}")
+            print_warning(warning)
+
+
+def print_warning(warning: Mapping[str, Any]) -> None:
+    """Print a warning of the API."""
+    note(f"warning: {warning['detail']}; {warning['fix']}")

@@ -43,7 +43,7 @@ from tocsin_api.http.responses import ApiResponse, as_json, invalid, serialize
 from tocsin_api.routes import quotas
 from tocsin_api.routes.job_checks import channels_in_use, check_job, shift_warnings
 from tocsin_api.routes.jobs import JobPage, job_view, rolled_back
-from tocsin_api.routes.stopped_jobs import pause_warnings, run_warnings
+from tocsin_api.routes.stopped_jobs import deletion_warnings, pause_warnings
 
 MAX_JOBS = 1000  # jobs per request
 
@@ -167,7 +167,7 @@ def _apply(
             counts["removed"] += 1
             changes.append((refs[name].partition, _change(call, name)))
     audit.note(conn, changes)
-    return counts, warnings + run_warnings(conn, removed_ids)
+    return counts, warnings + deletion_warnings(conn, removed_ids)
 
 
 def _existing(conn: Connection, call: Call, names: list[str]) -> dict[str, JobRef]:

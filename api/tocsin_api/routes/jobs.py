@@ -42,7 +42,7 @@ from tocsin_api.routes.job_checks import (
     upstream_in,
     warnings_of,
 )
-from tocsin_api.routes.stopped_jobs import run_warnings
+from tocsin_api.routes.stopped_jobs import deletion_warnings
 
 T = TypeVar("T")
 # Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
@@ -318,7 +318,7 @@ def delete(call: Call) -> ApiResponse:
 def delete_item(call: Call) -> ApiResponse:
     """Delete a job of a batch, and return the warnings about its runs."""
     job_ids = [job.job_id] if (job := _delete(call)) else []
-    warnings = call.transaction(call.job.partition, lambda conn: run_warnings(conn, job_ids))
+    warnings = call.transaction(call.job.partition, lambda conn: deletion_warnings(conn, job_ids))
     if job and "notice" in job.document["task"]:
         warnings += channels_in_use(call, [job.name])
     return as_json({"warnings": warnings})

@@ -11,7 +11,7 @@ from tocsin import schedules
 from tocsin.errors import Problem
 from tocsin.schedules.values import instant_text
 from tocsin.store.edits import stopping
-from tocsin.store.jobs import Job
+from tocsin.store.jobs import Job, workflow_id_locks
 from tocsin.store.jobs.past_runs import was_lost_in_pause
 from tocsin.store.shards.transactions import driver
 
@@ -48,6 +48,19 @@ def run_warnings(conn: Connection, job_ids: Sequence[UUID]) -> list[Problem]:
             detail = f"{_runs_of(held, name)} held until the job is resumed"
             fix = f"to drop the runs that wait: tocsin run cancel --name {name} --status scheduled"
             warnings.append(Problem(pointer="#/paused", code="runs_held", detail=detail, fix=fix))
+    return warnings
+
+
+def deletion_warnings(conn: Connection, job_ids: Sequence[UUID]) -> list[Problem]:
+    """Return the warnings about the live runs of deleted jobs, and about the IDs that workflows have lost."""
+    warnings = run_warnings(conn, job_ids)
+    for job in workflow_id_locks.started_jobs(conn, job_ids) if warnings else ():
+        if live := workflow_id_locks.live_run(conn, job.job_id):
+            detail = (
+                f"the ID {job.name} no longer selects its workflow, and a start with it creates a second one"
+            )
+            fix = f"send messages to {live}, or end it with `tocsin workflow cancel {live}`"
+            warnings.append(Problem(pointer="#", code="runs_continue", detail=detail, fix=fix))
     return warnings
 
 

@@ -24,7 +24,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out, RunOut
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.group_commit import writes
-from tocsin.store.jobs import Job
+from tocsin.store.jobs import Job, JobRef, records
 from tocsin.store.runs import reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.transactions import StaleReadError
@@ -33,7 +33,7 @@ from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.identity import first_run_of
-from tocsin.workflows.start_advice import unused_id_rules
+from tocsin.workflows.start_advice import other_function, unused_id_rules
 from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
 from tocsin_api.http.bodies import EmptyBody, ReasonBody
 from tocsin_api.http.items import ItemsBody, ItemsOut, handle_items
@@ -145,7 +145,12 @@ async def start(call: Call) -> ApiResponse:
     def work(conn: Connection) -> ApiResponse:
         key, is_new = starting.start(conn, document, namespace, id_policy, call.retention, delay)
         answer_id = _send_first_messages(conn, key, body, is_new)
-        fields = {} if answer_id is None else {"answer_id": answer_id}
+        fields: dict[str, Any] = {} if answer_id is None else {"answer_id": answer_id}
+        if not is_new:
+            job = records.get(conn, JobRef(partition=key.partition, namespace=namespace, job_id=key.job_id))
+            running = job.document["task"].get(WORKFLOW, {}).get("name", body.workflow)
+            if warnings := other_function(body.workflow, running):
+                fields["warnings"] = warnings
         return started(call.read_run(conn, key), 201 if is_new else 200, **fields)
 
     response = None

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import typer
 
+from tocsin_cli import terminal
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
@@ -168,7 +169,7 @@ def start(
         run = client.post("/workflows", body)
         note(f"started workflow {run['jobName']}, run {run['runId']}")
         for warning in run.get("warnings", ()):
-            note(f"warning: {warning['detail']}; {warning['fix']}")
+            terminal.print_warning(warning)
         if update is not None:
             _print_answer(client, workflow=run["jobName"], request=run)
         code = show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
@@ -499,8 +500,6 @@ def terminate(
     server: Server = None,
 ) -> int:
     """Terminate a workflow immediately, without cleanup by its code. On a terminal, asks first."""
-    from tocsin_cli import terminal
-
     if terminal.interactive() and not terminal.confirm(f"Terminate {workflow} without its cleanup?", yes=yes):
         return ExitCode.NO
     _change(server, workflow, "terminate", {"reason": reason}, "terminated", output)

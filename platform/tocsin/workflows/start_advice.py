@@ -18,3 +18,10 @@ def unused_id_rules(workflow_id: object, if_running: object, if_ended: object) -
         for name, value, values_with_effect in rules
         if not workflow_id and value in values_with_effect
     ]
+
+
+def other_function(requested: str, running: str) -> list[Problem]:
+    """Return a warning if `ifRunning: use` has found a workflow of another function."""
+    detail = f"{requested} was not started, because {running} is running with this ID"
+    warning = Problem(pointer="#/workflow", code="no_effect", detail=detail, fix="choose another ID")
+    return [] if requested == running else [warning]

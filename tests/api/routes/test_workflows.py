@@ -193,3 +193,41 @@ def test_rules_for_an_id_get_a_warning_without_one(api: Api, more: dict[str, Any
         ("no_effect", "#/ifEnded"),
     ]
     assert "warnings" not in _post_start(api, **rules).json()
+
+
+@pytest.mark.parametrize("replaced", ["function", "arguments"])
+def test_retry_is_refused_if_it_would_repeat_a_later_start(api: Api, replaced: str) -> None:
+    run = _failed(api)
+    _start(api, **{"workflow": "shop.refund"} if replaced == "function" else {"args": [99]})
+    api.http.post("/workflows/order-7/terminate", json={}).raise_for_status()
+    if replaced == "arguments":
+        api.db.execute("UPDATE runs SET changed_task = NULL")  # as after a start by release 0.3.0
+    detail = problem(api.http.post(f"/runs/{run}/retry"), 409, "workflow_id_taken")["detail"]
+    assert (detail, _live(api)) == (f"a later start of order-7 has replaced the {replaced} of {run}", 0)
+
+
+def test_redriven_run_without_a_history_keeps_its_arguments(api: Api) -> None:
+    run, _ = _failed(api), _failed(api)
+    _start(api, args=[99])
+    api.http.post("/workflows/order-7/terminate", json={}).raise_for_status()
+    api.http.post("/dead-letters/redrive", json={"runIds": [run]}).raise_for_status()
+    assert api.http.get(f"/runs/{run}").json()["task"]["workflow"]["args"] == []
+
+
+def test_use_of_a_workflow_with_another_function_gets_a_warning(api: Api) -> None:
+    _start(api)
+    assert "warnings" not in _post_start(api, ifRunning="use").json()
+    (warning,) = _post_start(api, workflow="shop.refund", ifRunning="use").json()["warnings"]
+    assert warning["detail"] == "shop.refund was not started, because shop.pay is running with this ID"
+
+
+def test_deletion_warns_that_a_live_workflow_loses_its_id(api: Api) -> None:
+    _start(api)
+    response = api.http.post("/jobs/batch", json={"action": "delete", "jobs": ["order-7"]})
+    assert "the ID order-7 no longer selects its workflow" in response.json()["warnings"][-1]["detail"]
+
+
+def test_invalid_id_of_an_update_is_refused_with_the_valid_characters(api: Api) -> None:
+    response = api.http.post(f"/workflows/{_start(api)}/update", json={"name": "add", "id": "a/b"})
+    assert "`:` and `-`" in response.json()["errors"][0]["fix"]
+    assert "`_` and `-`" in _post_start(api, "a/b").json()["errors"][0]["fix"]
