@@ -268,7 +268,8 @@ def retry_runs(
         typer.Option(
             "--set",
             metavar="FIELD=VALUE",
-            help="Change a field of the task for the new run only, such as http.json.amount=5. Repeatable.",
+            help="Change a field of the task for the new run only, such as http.json.amount=5; "
+            "null removes it. Repeatable.",
         ),
     ] = None,
     output: Output = Format.TABLE,
