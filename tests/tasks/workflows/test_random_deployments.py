@@ -153,7 +153,12 @@ def deploy(shop: Shop, application: Application, seed: int, ended: threading.Eve
                 "TOCSIN_CRASH_AT": f"{boundary}:{chance.randint(1, 5 if 'handed' in boundary else MAX_PASSES)}",
             },
         )
-        worker.wait_for_line("worker_ready")
+        try:
+            worker.wait_for_line("worker_ready")
+        except AssertionError:
+            # A worker claims the starts that PostgreSQL announces, so it can reach its crash point before that line.
+            if worker.wait() != -signal.SIGKILL:
+                raise
         for _ in range(OLD_WORKER_SECONDS * 10) if release == "1" else count():
             if not worker.running or ended.wait(0.1):
                 break
