@@ -126,14 +126,14 @@ def _bound(days: Days, statement: str) -> str:
     return _MARKER.sub(f"({' OR '.join([*parts, _NEVER]) if parts else 'false'})", statement)
 
 
-def groups(items: Sequence[T], key_of: Callable[[T], RunKey]) -> list[Sequence[T]]:
-    """Split items into groups whose runs are on at most MAX_DAYS days, the newest days first."""
+def groups(items: Sequence[T], key_of: Callable[[T], RunKey], max_days: int = MAX_DAYS) -> list[Sequence[T]]:
+    """Split items into groups whose runs are on at most `max_days` days, the newest days first."""
     days = [key_of(item).scheduled_us // _DAY_US for item in items]
     distinct = sorted(set(days), reverse=True)
-    if len(distinct) <= MAX_DAYS:
+    if len(distinct) <= max_days:
         return [items] if items else []
-    positions = {day: index // MAX_DAYS for index, day in enumerate(distinct)}
-    grouped: list[list[T]] = [[] for _ in range(0, len(distinct), MAX_DAYS)]
+    positions = {day: index // max_days for index, day in enumerate(distinct)}
+    grouped: list[list[T]] = [[] for _ in range(0, len(distinct), max_days)]
     for item, day in zip(items, days, strict=True):
         grouped[positions[day]].append(item)
     return list(grouped)
@@ -144,10 +144,11 @@ def read_in_groups(
     items: Sequence[T],
     key_of: Callable[[T], RunKey],
     read: Callable[[Sequence[T]], Iterable[Row]],
+    max_days: int = MAX_DAYS,
 ) -> list[Row]:
     """Return the rows that `read` returns for each of the `groups`. `read` must not write or lock rows."""
     rows: list[Row] = []
-    for index, group in enumerate(groups(items, key_of)):
+    for index, group in enumerate(groups(items, key_of, max_days)):
         with _releasing_locks(conn) if index else nullcontext():
             rows += read(group)
     return rows

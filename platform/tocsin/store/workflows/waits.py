@@ -30,7 +30,7 @@ from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows
-from tocsin.store.shards.day_ranges import Days, read_in_groups
+from tocsin.store.shards.day_ranges import MAX_DAYS, Days, read_in_groups
 from tocsin.store.shards.transactions import driver
 
 MIN_FAILURES = 3  # also in the database function workflow_state
@@ -273,4 +273,5 @@ def of(
         rows = named_rows(driver(conn), days.bind(_WORKFLOWS), arguments)
         return [(group[row.n - 1], Wait(row, pending[row.n])) for row in rows]
 
-    return dict(read_in_groups(driver(conn), keys, lambda key: key, read))
+    # A workflow that began just before midnight takes two days.
+    return dict(read_in_groups(driver(conn), keys, lambda key: key, read, MAX_DAYS // 2))
