@@ -54,7 +54,8 @@ def load(client: Client, database_url: str, target: str) -> None:
         "/jobs", {"name": "on-call", "owner": "platform", "task": {"notice": {"webhook": f"{target}/hello"}}}
     )
     jobs = [client.post("/jobs", document) for document in (*_regional_jobs(target), *_special_jobs(target))]
-    demo_history.write(database_url, jobs)
+    # A past success of a paused job would release the runs that are meant to wait for it.
+    demo_history.write(database_url, [job for job in jobs if not job["paused"]])
     client.post(f"{job_path('coupons-uk')}/pause", {"reason": "campaign is on hold"})
     _start_waiting_runs(client, target)
     for workflow_id, function, arguments in _WORKFLOWS:
@@ -104,7 +105,7 @@ def _special_jobs(target: str) -> list[dict[str, Any]]:
         {"name": "warehouse-sync", "task": _http(f"{target}/slow"), "timeout": "2h", **warehouse},
         {"name": "warehouse-report", "task": hello, **warehouse},
         {"name": "train-ranking", "owner": "data", "pool": "gpu", "task": hello},
-        {"name": "bank-import", "owner": "finance", "schedule": "0 0 1 1 *", "paused": True, "task": hello},
+        {"name": "bank-import", "owner": "finance", "schedule": "0 6 * * *", "paused": True, "task": hello},
     ]
 
 
