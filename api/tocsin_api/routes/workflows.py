@@ -24,7 +24,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out, RunOut
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.group_commit import writes
-from tocsin.store.jobs import Job, JobRef, records
+from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.transactions import StaleReadError
@@ -143,14 +143,12 @@ async def start(call: Call) -> ApiResponse:
         return started(run)
 
     def work(conn: Connection) -> ApiResponse:
-        key, is_new = starting.start(conn, document, namespace, id_policy, call.retention, delay)
+        key, running_function = starting.start(conn, document, namespace, id_policy, call.retention, delay)
+        is_new = running_function is None
         answer_id = _send_first_messages(conn, key, body, is_new)
         fields: dict[str, Any] = {} if answer_id is None else {"answer_id": answer_id}
-        if not is_new:
-            job = records.get(conn, JobRef(partition=key.partition, namespace=namespace, job_id=key.job_id))
-            running = job.document["task"].get(WORKFLOW, {}).get("name", body.workflow)
-            if warnings := other_function(body.workflow, running):
-                fields["warnings"] = warnings
+        if running_function and (warnings := other_function(body.workflow, running_function)):
+            fields["warnings"] = warnings
         return started(call.read_run(conn, key), 201 if is_new else 200, **fields)
 
     response = None

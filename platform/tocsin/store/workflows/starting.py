@@ -58,8 +58,11 @@ def start(
     id_policy: IdPolicy,
     retention: timedelta,
     delay: timedelta = timedelta(0),
-) -> tuple[RunKey, bool]:
-    """Start the workflow; return its run, and whether it is new. Raises ConflictError `workflow_id_taken`."""
+) -> tuple[RunKey, str | None]:
+    """Start the workflow; return its run, and its function if it was already running.
+
+    Raises ConflictError `workflow_id_taken`.
+    """
     ref = JobRef(partition=partition_of_name(namespace, doc.name), namespace=namespace, name=doc.name)
     workflow_id_locks.lock_name(conn, namespace, doc.name)
     start_key = id_policy.start_key(namespace, doc.name)
@@ -67,10 +70,10 @@ def start(
         job = jobs.get(conn, ref)
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
-        return _start_run(conn, ref, doc, retention, delay, start_key), True
+        return _start_run(conn, ref, doc, retention, delay, start_key), None
     is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
-        return last[0], False
+        return last[0], job.document["task"]["workflow"]["name"]
     # An edit by the previous release leaves the job marked as started.
     if not is_workflow or job.document.get("schedule") or not workflow_id_locks.is_started(conn, job.job_id):
         raise ConflictError(
@@ -93,7 +96,7 @@ def start(
         earlier_starts.keep_call(conn, last[0], job.document["task"], edited.document["task"])
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
-    return _start_run(conn, ref, doc, retention, delay, start_key), True
+    return _start_run(conn, ref, doc, retention, delay, start_key), None
 
 
 def _start_run(
