@@ -15,6 +15,7 @@ from pydantic_core import PydanticCustomError
 
 from tocsin.clock import to_micros
 from tocsin.errors import ScheduleError
+from tocsin.model.digits import ascii_digits
 from tocsin.model.duration import Document
 from tocsin.model.secret_reference import check_references, name_in
 from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
@@ -39,6 +40,11 @@ class Quiet(Document):
         alias="to", pattern=r"^([01]\d|2[0-3]):[0-5]\d$", description="Local time, such as `07:00`."
     )
     time_zone: str = Field("UTC", description="IANA time zone.")
+
+    @field_validator("start", "end")
+    @classmethod
+    def _normalize_digits(cls, time: str) -> str:
+        return ascii_digits(time)
 
     @field_validator("time_zone")
     @classmethod

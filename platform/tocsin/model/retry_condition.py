@@ -12,6 +12,7 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator
 from pydantic_core import PydanticCustomError
 
+from tocsin.model.digits import ascii_digits
 from tocsin.model.status import Reason
 
 REASONS = (
@@ -28,7 +29,7 @@ _FIX = "use a status (503, 5xx), an exit code (exit 75) or a reason (connection,
 def _condition(value: Any) -> int | str:
     if type(value) is int and 100 <= value <= 599:
         return value
-    text = value.strip().lower() if isinstance(value, str) else ""
+    text = ascii_digits(value).strip().lower() if isinstance(value, str) else ""
     if _STATUS.fullmatch(text):  # in quotes
         return int(text)
     exit_code = _EXIT.fullmatch(text)

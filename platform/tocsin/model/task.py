@@ -17,6 +17,7 @@ from pydantic_core import PydanticCustomError
 
 from tocsin.model.celery_task import TASK_NAME, CeleryTask
 from tocsin.model.command_task import CommandTask
+from tocsin.model.digits import ascii_digits
 from tocsin.model.docker_task import DockerTask
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.function_task import FunctionTask
@@ -96,7 +97,7 @@ class HttpTask(Document):
                     "{item} is not a status",
                     {"item": item, "fix": "use for example 200 or 2xx"},
                 )
-        return value
+        return tuple(map(ascii_digits, value))
 
     @field_validator("url")
     @classmethod
