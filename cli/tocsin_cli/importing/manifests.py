@@ -19,7 +19,7 @@ class _Loader(yaml.SafeLoader):
     """Loader that reads dates, `12:30` and `=` as text, and `0o440` as a number."""
 
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
-        tag = super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]
+        tag = super().resolve(kind, value, implicit)
         if kind is yaml.ScalarNode and implicit[0]:
             if ":" in value or tag.endswith((":timestamp", ":value")):
                 return self.DEFAULT_SCALAR_TAG
