@@ -89,12 +89,16 @@ def test_beat_without_broker_is_not_ready(monitored: Monitored) -> None:
     assert monitored.ready() == (200, "ok\n")
     monitored.stop_broker()
     beat.wait_for_line("Cannot connect to redis")
+    beat.wait_for_line("publisher_reconnects")
     status, reason = monitored.ready()
     assert (status, "the broker does not answer" in reason) == (503, True)
+    earlier_log = beat.text()
     monitored.broker.__enter__()
-    beat.wait_for_line("Connected to redis", skip=1)
+    # The sender and the node's publisher reconnect independently, and readiness needs both.
+    for line in "Connected to redis", "publisher_connected":
+        beat.wait_for_line(line, skip=earlier_log.count(line))
     beat.wait_for_line("Sending due task", skip=beat.text().count("Sending due task"))
-    assert monitored.ready() == (200, "ok\n")
+    assert monitored.ready() == (200, "ok\n"), beat.text()
 
 
 @pytest.mark.slow
