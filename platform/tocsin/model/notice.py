@@ -41,10 +41,10 @@ class Quiet(Document):
     )
     time_zone: str = Field("UTC", description="IANA time zone.")
 
-    @field_validator("start", "end")
+    @field_validator("start", "end", mode="before")
     @classmethod
-    def _normalize_digits(cls, time: str) -> str:
-        return ascii_digits(time)
+    def _normalize_digits(cls, time: Any) -> Any:
+        return ascii_digits(time) if isinstance(time, str) else time
 
     @field_validator("time_zone")
     @classmethod

@@ -85,7 +85,7 @@ class HttpTask(Document):
     @classmethod
     def _as_text(cls, value: Any) -> Any:
         items = value if isinstance(value, (list, tuple)) else [value]
-        return tuple(str(item).lower() for item in items)
+        return tuple(ascii_digits(str(item)).lower() for item in items)
 
     @field_validator("expect_status")
     @classmethod
@@ -97,7 +97,7 @@ class HttpTask(Document):
                     "{item} is not a status",
                     {"item": item, "fix": "use for example 200 or 2xx"},
                 )
-        return tuple(map(ascii_digits, value))
+        return value
 
     @field_validator("url")
     @classmethod

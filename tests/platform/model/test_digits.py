@@ -10,12 +10,12 @@ TWO = "\N{FULLWIDTH DIGIT TWO}"
 
 
 def test_quiet_period_is_stored_with_ascii_digits() -> None:
-    period = Quiet.model_validate({"from": f"0{TWO}:00", "to": f"1{TWO}:00"})
-    assert (period.start, period.end) == ("02:00", "12:00")
+    period = Quiet.model_validate({"from": f"{TWO}{TWO}:00", "to": f"1{TWO}:00"})
+    assert (period.start, period.end) == ("22:00", "12:00")
 
 
 def test_expected_status_is_stored_with_ascii_digits() -> None:
-    task = HttpTask.model_validate({"url": "https://example.org", "expectStatus": [f"20{TWO}", "3xx"]})
+    task = HttpTask.model_validate({"url": "https://example.org", "expectStatus": [f"{TWO}0{TWO}", "3xx"]})
     assert task.expect_status == ("202", "3xx")
 
 
