@@ -237,6 +237,11 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         f"\n| {system} | " + " | ".join(f"{value(f'{system}, {steps}-step, alone')} ms | {value(f'{system}, {steps}-step, rate')}/s" for steps in (1, 10)) + " |"
         for system in _SYSTEMS if f"{system}, 1-step, rate" in values
     )  # fmt: skip
+    temporal_note = (
+        " Temporal is its development server with SQLite, not a production cluster."
+        if "Temporal, 1-step, rate" in values
+        else ""
+    )
     lateness = [
         f"{_bound(values[f'{shape}, burst, lateness p50'])} and 99 % within {_bound(values[f'{shape}, burst, lateness p99'])}"
         for shape in _SHAPES
@@ -271,8 +276,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         (
             "How fast are workflows?",
             f"From start to result through each system's own client. With one step, tocsin completes {compared} DBOS, a library that"
-            " runs workflows in the caller's process; each in its faster mode."
-            " Temporal is its development server with SQLite, not a production cluster."
+            f" runs workflows in the caller's process; each in its faster mode.{temporal_note}"
             f" A call of tocsin's client costs {value('workflow start, CPU of the client')} ms of CPU.\n\n"
             f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}",
         ),
