@@ -207,6 +207,17 @@ def test_children_are_listed_and_receive_messages_by_their_own_ids(shop: Shop) -
 
 
 @pytest.mark.slow
+def test_children_of_a_deleted_job_are_listed_under_its_run(shop: Shop) -> None:
+    shop.worker()
+    run = _start(shop, "family", 1, id="order-7")["runId"]
+    shop.platform.wait(lambda: "order-7/next" in _listed(shop, label="state=waiting"))
+    shop.platform.client.delete("/jobs/name:order-7").raise_for_status()
+    assert set(_listed(shop)) == {run, f"{run}/1", f"{run}/next"}
+    _post(shop, f"{run}%2Fnext/signal", name="leave", args=["now"]).raise_for_status()
+    assert result(shop, run) == 1
+
+
+@pytest.mark.slow
 def test_detached_workflow_starts_after_its_parent_has_ended(shop: Shop) -> None:
     shop.worker()
     _start(shop, "leaves_behind", 7, id="order-7")

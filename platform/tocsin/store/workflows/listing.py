@@ -453,7 +453,7 @@ def _named(conn: Connection, rows: Sequence[Any]) -> list[ListedWorkflow]:
     outdated = _outdated(conn, [row for row in rows if row.status in LIVE])
     return [
         _child(row, names)
-        if row.is_child or _key(row) in outdated
+        if row.is_child or row.job_name is None or _key(row) in outdated
         else ListedWorkflow(row.job_name, None, row, is_current=True)
         for row in rows
     ]
@@ -572,7 +572,7 @@ def _of_runs(listed: Any, conditions: WorkflowFilter, days: Days | None) -> Any:
         select(
             listed.c.job_id,
             listed.c.created_at.label("begun_at"),
-            job.c.name.label("job_name"),
+            _job_name(job),
             labels.label("labels"),
             name.label("workflow"),
             is_child.label("is_child"),
@@ -633,7 +633,7 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None, days: Days
         select(
             marks.job_id,
             marks.created_at.label("begun_at"),
-            job.c.name.label("job_name"),
+            _job_name(job),
             labels.label("labels"),
             name.label("workflow"),
             literal_column("false").label("is_child"),
@@ -658,6 +658,11 @@ def _newest_runs(conditions: WorkflowFilter, before: Position | None, days: Days
     return statement
 
 
+def _job_name(job: Any) -> Any:
+    """Return the job's name; NULL for a deleted job, whose name may select another workflow."""
+    return case((job.c.deleted_at.is_(None), job.c.name)).label("job_name")
+
+
 def _job_of(table: Any) -> Any:
     """Return the job of each row. With the limit the planner expects one job, and reads the rows in order."""
     same = and_(jobs.c.partition_id == table.c.partition_id, jobs.c.job_id == table.c.job_id)
@@ -673,7 +678,7 @@ def _children(conditions: WorkflowFilter, before: Position | None) -> Any:
         select(
             runs.c.job_id,
             runs.c.created_at.label("begun_at"),
-            job.c.name.label("job_name"),
+            _job_name(job),
             labels.label("labels"),
             name.label("workflow"),
             literal_column("true").label("is_child"),

@@ -39,7 +39,7 @@ _LONGEST_RESET = timedelta(days=1)  # a reset inserts the new run before it ends
 _PARENTS = """
 SELECT k.n, coalesce(r.own ->> 'id', r.own ->> 'seq') AS id,
        (r.parent ->> 'job')::uuid AS parent_job, (r.parent ->> 'at')::timestamptz AS parent_at,
-       CASE WHEN j.sort IS DISTINCT FROM 'hidden' THEN j.name END AS name,
+       CASE WHEN j.sort IS DISTINCT FROM 'hidden' THEN j.name END AS name, j.deleted_at,
        j.sort = 'started' AND r.has_never_ended AS is_newest
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
      WITH ORDINALITY AS k (part, job, at, n)
@@ -49,7 +49,7 @@ LEFT JOIN LATERAL (
     FROM runs WHERE partition_id = k.part AND job_id = k.job AND scheduled_at = k.at AND ON_DAYS(scheduled_at) LIMIT 1
 ) r ON true
 LEFT JOIN LATERAL (
-    SELECT name, (SELECT sort FROM workflow_jobs WHERE partition_id = k.part AND job_id = k.job)
+    SELECT name, deleted_at, (SELECT sort FROM workflow_jobs WHERE partition_id = k.part AND job_id = k.job)
     FROM jobs WHERE partition_id = k.part AND job_id = k.job LIMIT 1
 ) j ON true
 """
@@ -236,7 +236,9 @@ def names_of_children(conn: Connection, keys: Sequence[RunKey]) -> dict[RunKey, 
                 paths[key] = key_of(row.parent_job, row.parent_at), f"/{row.id}{path}"
     newest = newest_times(conn, {key.job_id for key, row in roots.items() if row.name and not row.is_newest})
     names = {
-        key: row.name if row.is_newest or newest.get(key.job_id) == key.scheduled_at else str(key)
+        key: row.name
+        if not row.deleted_at and (row.is_newest or newest.get(key.job_id) == key.scheduled_at)
+        else str(key)
         for key, row in roots.items()
         if row.name
     }

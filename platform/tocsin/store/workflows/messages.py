@@ -110,7 +110,9 @@ def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, A
     message = {"kind": kind, "item": item, "data": json.dumps(with_text(data))}
     if not conn.execute(_SEND, key_parameters(key) | message).scalar():
         raise ConflictError(
-            f"workflow {key} has ended", code="workflow_ended", fix=f"read how at GET /workflows/{key}"
+            f"workflow {key} has ended",
+            code="workflow_ended",
+            fix=f"read its outcome with GET /workflows/{key}",
         )
 
 
