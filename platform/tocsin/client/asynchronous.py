@@ -884,6 +884,7 @@ class AsyncClient:
         return run
 
     def _workflow_run(self, body: Mapping[str, Any], workflow: object) -> AsyncWorkflowRun[Any]:
+        payloads.warn_about_other_function(body)
         run: AsyncWorkflowRun[Any] = AsyncWorkflowRun.model_validate(payloads.opened(body))
         run._client, run._workflow = self, None if isinstance(workflow, str) else workflow
         return run

@@ -134,6 +134,13 @@ def _keyword_parameters(function: Callable[..., Any], arg_count: int) -> tuple[s
     )
 
 
+def warn_about_other_function(run: Mapping[str, Any]) -> None:
+    """Pass on the server's warning that another workflow has the ID. Other warnings precede the request."""
+    for warning in run.get("warnings") or ():
+        if warning["pointer"] == "#/workflow":
+            warn(f"{warning['detail']}: {warning['fix']}")
+
+
 def warn(text: str) -> None:
     """Warn at the line that has called the client."""
     frame, level = inspect.currentframe(), 1

@@ -867,6 +867,7 @@ class Client:
         return run
 
     def _workflow_run(self, body: Mapping[str, Any], workflow: object) -> WorkflowRun[Any]:
+        payloads.warn_about_other_function(body)
         run: WorkflowRun[Any] = WorkflowRun.model_validate(payloads.opened(body))
         run._client, run._workflow = self, None if isinstance(workflow, str) else workflow
         return run

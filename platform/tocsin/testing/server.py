@@ -31,6 +31,7 @@ from tocsin.workflows.definitions import workflows
 from tocsin.workflows.errors import PermanentError
 from tocsin.workflows.flow import STEPS
 from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.start_advice import other_function
 from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
 
 _STATUSES = {JsonError: 400, NotFoundError: 404, ConflictError: 409}
@@ -119,7 +120,8 @@ class Server:
         answer_id = self._send(run, Kind.UPDATE, start.update) if start.update else None
         if not run.is_running and run.due_at() == self.now:
             self._step(run)
-        return run.document() | {"answerId": answer_id}
+        warnings = [warning.as_dict() for warning in other_function(start.workflow, run.start.workflow)]
+        return run.document() | {"answerId": answer_id} | ({"warnings": warnings} if warnings else {})
 
     def _release_id(self, previous: Run, start: StartBody) -> None:
         """Apply the start's policy for an ID in use. Raises ConflictError `workflow_id_taken`."""

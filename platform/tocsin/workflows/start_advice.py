@@ -6,7 +6,14 @@ from tocsin.errors import Problem
 
 
 def unused_id_rules(workflow_id: object, if_running: object, if_ended: object) -> list[Problem]:
-    """Return a warning for each rule about the reuse of an ID, if the start has no ID."""
+    """Return a warning for each rule about the reuse of an ID that does not take effect."""
+    if workflow_id and (if_running, if_ended) == ("terminate", "refuse"):
+        detail = (
+            "ifEnded: refuse does not prevent a second run: with ifRunning: terminate,"
+            " a repeated start replaces the running workflow and gets new idempotency keys"
+        )
+        fix = "set ifRunning to use or fail if the work must happen once"
+        return [Problem(pointer="#/ifEnded", code="no_effect", detail=detail, fix=fix)]
     rules = (("ifRunning", if_running, ("use", "terminate")), ("ifEnded", if_ended, ("failed", "refuse")))
     return [
         Problem(

@@ -231,3 +231,18 @@ def test_invalid_id_of_an_update_is_refused_with_the_valid_characters(api: Api) 
     response = api.http.post(f"/workflows/{_start(api)}/update", json={"name": "add", "id": "a/b"})
     assert "`:` and `-`" in response.json()["errors"][0]["fix"]
     assert "`_` and `-`" in _post_start(api, "a/b").json()["errors"][0]["fix"]
+
+
+def test_start_that_replaces_a_run_warns_that_refuse_does_not_prevent_it(api: Api) -> None:
+    assert "warnings" not in _post_start(api, ifRunning="use", ifEnded="refuse").json()
+    (warning,) = _post_start(api, ifRunning="terminate", ifEnded="refuse").json()["warnings"]
+    assert "new idempotency keys" in warning["detail"]
+
+
+@pytest.mark.parametrize("query", [{}, {"status": "scheduled"}])
+def test_workflow_of_a_deleted_job_is_listed_under_its_run(api: Api, query) -> None:
+    old = _start(api)
+    api.http.delete("/jobs/name:order-7").raise_for_status()
+    new = _start(api)
+    items = api.http.get("/workflows", params=query).json()["items"]
+    assert {item["workflowId"]: item["runId"] for item in items} == {old: old, "order-7": new}

@@ -198,3 +198,12 @@ def test_option_next_to_an_explicit_argument_does_not_warn(client: Client, recwa
 def test_id_on_a_signal_warns(client: Client) -> None:
     with pytest.warns(UserWarning, match="an ID has no effect on a signal"):
         client.start_workflow("shop.pay").with_options(id="tip-1").signal("tip", 5)
+
+
+def test_use_of_a_workflow_with_another_function_warns_its_caller(client: Client) -> None:
+    client.start_workflow("shop.pay", id="order-7")
+    with pytest.warns(UserWarning, match="shop.refund was not started") as caught:
+        client.start_workflow("shop.refund", id="order-7", if_running="use")
+    assert [warning.filename for warning in caught] == [__file__]
+    with pytest.warns(UserWarning, match="shop.refund was not started"):
+        client.start_workflows([{"workflow": "shop.refund", "id": "order-7"}], if_running="use")

@@ -73,6 +73,8 @@ def story(client):
     yield outcome(run.with_options(id="same").update, "other")
     yield outcome(run.answer, id="unknown"), outcome(client.workflow, "unknown")
     yield outcome(start, "a"), outcome(start, "not valid"), outcome(start, "b", pool="not valid")
+    with pytest.warns(UserWarning, match="in_vain was not started"):
+        client.start_workflow(code.in_vain, id="a", if_running="use")
     yield start("a", if_running="use", signal=("decide", "yes")).run_id == run.run_id
     yield run.result(), run.query("status"), run.wait().output, run.wait().reason
     yield outcome(run.signal, "decide", "no"), outcome(run.update, "look", "Eve")
