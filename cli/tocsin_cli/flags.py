@@ -20,6 +20,7 @@ import typer
 from tocsin.model.merge import merge_job
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage
+from tocsin_cli.lost_values import last_values, warn_about_json
 
 _ALTERNATIVES = ({"body", "json"}, {"slack", "webhook", "email"})  # fields of a task that exclude each other
 _schedule_option = partial(typer.Option, rich_help_panel="Schedule")
@@ -108,7 +109,7 @@ def document(
             _without_none(cron=cron, every=every, at=at), tz, _exclusions(excluded, holidays, shift)
         ),
         owner=owner,
-        labels=dict(pair(item, "=", "--label", "KEY=VALUE") for item in label) if label else None,
+        labels=pairs(label, "=", "--label", "KEY=VALUE") if label else None,
         timeout=timeout,
         retryPolicy={"maxAttempts": max_attempts} if max_attempts is not None else None,
         concurrency={"overlap": overlap} if overlap else None,
@@ -221,7 +222,12 @@ def _without_none(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-def pair(text: str, separator: str, flag: str, form: str) -> tuple[str, str]:
+def pairs(texts: Iterable[str], separator: str, flag: str, form: str) -> dict[str, str]:
+    """Return the values of a repeatable flag by their names. Raises Failure (2)."""
+    return last_values((_pair(text, separator, flag, form) for text in texts), flag)
+
+
+def _pair(text: str, separator: str, flag: str, form: str) -> tuple[str, str]:
     name, has_separator, value = text.partition(separator)
     if not has_separator or not name.strip():
         raise usage(f"{flag} {text!r} does not have the form {form}", f"write {flag} {form}")
@@ -263,6 +269,7 @@ def task_patch(changes: Sequence[str]) -> dict[str, Any]:
             raise usage(f"--set {change!r} is not FIELD=VALUE", "write for example --set http.json.amount=5")
         try:
             value = json.loads(text)
+            warn_about_json(text)
         except ValueError:
             value = text
         fields = patch

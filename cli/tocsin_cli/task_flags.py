@@ -14,7 +14,8 @@ import typer
 from tocsin import json_body
 from tocsin.errors import JsonError
 from tocsin_cli.failures import usage
-from tocsin_cli.flags import pair, split_items
+from tocsin_cli.flags import pairs, split_items
+from tocsin_cli.lost_values import warn_about_json
 
 
 class Field(NamedTuple):
@@ -33,10 +34,12 @@ class Kind(NamedTuple):
 
 def _json_body(text: str, flag: str = "--json") -> Any:
     try:
-        return json_body.loads(os.fsencode(text))
+        value = json_body.loads(os.fsencode(text))
     except JsonError as error:
         fix = error.fix or f"quote it for the shell: {flag} '{{\"a\": 1}}'"
         raise usage(f"{flag} is not valid JSON: {error}", fix) from None
+    warn_about_json(text)
+    return value
 
 
 def _value(text: str) -> Any:
@@ -44,6 +47,7 @@ def _value(text: str) -> Any:
     try:
         value = json.loads(text)
         json.dumps(value, allow_nan=False)
+        warn_about_json(text)
     except (ValueError, RecursionError):
         return text
     return value
@@ -63,7 +67,7 @@ def _arguments(parse: Callable[[str], Any]) -> dict[str, Field]:
 
 
 def _pairs(separator: str, flag: str) -> Callable[[list[str]], dict[str, str]]:
-    return lambda texts: dict(pair(text, separator, flag, f"NAME{separator}VALUE") for text in texts)
+    return lambda texts: pairs(texts, separator, flag, f"NAME{separator}VALUE")
 
 
 def _words(text: str) -> list[str]:

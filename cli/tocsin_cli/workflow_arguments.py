@@ -8,6 +8,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from tocsin_cli.failures import usage
+from tocsin_cli.lost_values import last_values, warn_about_json
 
 if TYPE_CHECKING:
     from tocsin.workflows.codec import Values
@@ -74,6 +75,7 @@ def value_of(text: str) -> Any:
         json.loads(text, parse_float=fractions.append)
         value = json.loads(text)
         json.dumps(value, allow_nan=False)
+        warn_about_json(text, keeps_digits=True)
     except (ValueError, RecursionError):  # also for NaN and 1E400, which are not valid JSON
         return text
     is_scalar = not isinstance(value, str | list | dict)
@@ -88,7 +90,7 @@ def context_of(texts: list[str]) -> dict[str, str]:
     for text in texts:
         if "=" not in text:
             raise usage(f"--context {text} has no value", "write KEY=VALUE, such as --context tenant=7")
-    return dict(text.split("=", 1) for text in texts)
+    return last_values((text.partition("=")[::2] for text in texts), "--context")
 
 
 def message(name: str, texts: list[str] | None) -> dict[str, Any]:

@@ -74,6 +74,7 @@ class Node:
 
     place: Place
     scalar: Scalar = None
+    text: str = ""  # of a scalar
     items: list[Node] | None = None
     entries: dict[str, tuple[Place, Node]] | None = None
     size: int = 1
@@ -86,6 +87,7 @@ class Document:
     value: Value
     places: dict[str, Place] = field(default_factory=dict)
     faults: list[YamlError] = field(default_factory=list)
+    floats: dict[str, str] = field(default_factory=dict)  # as they are written, by JSON pointer
 
 
 def decode(raw: bytes, name: str) -> str:
@@ -205,6 +207,7 @@ class _Builder:
             self._fault(place, f"the tag {event.tag} is not supported", "remove the tag")
         node = Node(place)
         if isinstance(event, ScalarEvent):
+            node.text = event.value
             node.scalar = plain(event.value) if event.implicit[0] else event.value
             self._check_value(place, node.scalar)
         elif isinstance(event, SequenceStartEvent):
@@ -270,22 +273,24 @@ def plain(text: str) -> Scalar:
 
 def _finish(root: Node, faults: list[YamlError]) -> Document:
     document = Document(None, {"#": root.place}, faults)
-    document.value = _value(root, "#", document.places)
+    document.value = _value(root, "#", document)
     return document
 
 
-def _value(node: Node, pointer: str, places: dict[str, Place]) -> Value:
+def _value(node: Node, pointer: str, document: Document) -> Value:
     if node.items is not None:
         for index, item in enumerate(node.items):
-            places[f"{pointer}/{index}"] = item.place
-        return [_value(item, f"{pointer}/{index}", places) for index, item in enumerate(node.items)]
+            document.places[f"{pointer}/{index}"] = item.place
+        return [_value(item, f"{pointer}/{index}", document) for index, item in enumerate(node.items)]
     if node.entries is None:
+        if isinstance(node.scalar, float):
+            document.floats[pointer] = node.text
         return node.scalar
     result: dict[str, Value] = {}
     for key, (place, child) in node.entries.items():
         child_pointer = f"{pointer}/{escape(key)}"
-        places[child_pointer] = place
-        result[key] = _value(child, child_pointer, places)
+        document.places[child_pointer] = place
+        result[key] = _value(child, child_pointer, document)
     return result
 
 

@@ -75,3 +75,27 @@ def test_edit_changes_only_the_named_fields(before, flags: str, after, api: ApiS
 def test_errors_name_the_flag(flags: str, code: int, message: str, api: ApiStub, cli: Cli) -> None:
     result = cli("job", "create", "a", *flags.split(), api=api)
     assert (result.code, message in result.err, api.requests) == (code, True, []), result.err
+
+
+@pytest.mark.parametrize(
+    ("flags", "warning"),
+    [
+        ("--url https://x.example/ --header A:1 --header A:2", "--header A is repeated"),
+        ("--image r:1 --env A=1 --env A=2", "--env A is repeated"),
+        ("--celery a.b --kwarg a=1 --kwarg a=2", "--kwarg a is repeated"),
+        ("--celery a.b --label a=x --label a=y", "--label a is repeated"),
+        ("""--celery a.b --arg '{"a": 1, "a": 2}'""", "the key 'a' is repeated"),
+        ("""--workflow a.b --arg '[{"a": 1, "a": 2}]'""", "the key 'a' is repeated"),
+        ("--celery a.b --arg 1.123456789012345678", "becomes 1.1234567890123457"),
+        ("--celery a.b --arg 1e-99999999999999999999", "becomes 0.0"),
+        ("--url https://x.example/ --json [1.123456789012345678]", "becomes 1.1234567890123457"),
+        ("--workflow a.b --arg 1.123456789012345678", None),
+        ("--celery a.b --arg 19.90 --kwarg a=1 --kwarg a=1", None),
+    ],
+)
+def test_lost_value_gets_one_warning(flags: str, warning: str | None, api: ApiStub, cli: Cli) -> None:
+    api.answer("POST", "/jobs", 201, {"jobId": JOB_ID})
+    api.answer("GET", "/jobs/name:a", 200, job())
+    result = cli("job", "create", "a", *shlex.split(flags), api=api)
+    assert result.code == 0
+    assert result.err.count(warning or "warning") == bool(warning)

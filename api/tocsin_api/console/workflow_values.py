@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import Any
 
+from tocsin.json_losses import losses_in
 from tocsin.workflows.codec import SEALED
 from tocsin_api.console.api_client import RefusedError
 
@@ -78,8 +79,13 @@ def _parse(text: str, fix: str, field: str = "arguments") -> Any:
     try:
         value = json.loads(text)
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # rejects NaN and lone surrogates
+        losses = losses_in(text)
     except (ValueError, RecursionError) as error:
         detail = error.msg if isinstance(error, json.JSONDecodeError) else "A value cannot be sent as JSON"
         problem = {"title": f"Invalid JSON in the {field}.", "detail": f"{detail}.", "fix": fix}
         raise RefusedError(422, problem) from None
+    if losses:
+        detail = f"In the {field}, {losses[0].detail}."
+        problem = {"title": "A value would be changed.", "detail": detail, "fix": losses[0].fix.capitalize()}
+        raise RefusedError(422, problem)
     return value

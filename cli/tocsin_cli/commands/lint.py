@@ -73,11 +73,12 @@ def lint(
 
 def _warning_codes(codes: Iterable[str]) -> frozenset[str]:
     """Return the codes of warnings. Raises Failure (2) for an unknown code."""
+    from tocsin.json_losses import NUMBER_CHANGED
     from tocsin.model import job_advice
     from tocsin.schedules import advice
     from tocsin_cli.files import references
 
-    valid_codes = (*advice.CODES, *job_advice.CODES, *references.CODES)
+    valid_codes = (*advice.CODES, *job_advice.CODES, *references.CODES, NUMBER_CHANGED)
     requested = frozenset(codes)
     if unknown := sorted(requested.difference(valid_codes)):
         raise usage(f"unknown warning code `{unknown[0]}`", f"use one of {', '.join(valid_codes)}")

@@ -38,6 +38,7 @@ from tocsin_cli.failures import note, usage
 from tocsin_cli.files.defaults import with_defaults
 from tocsin_cli.files.findings import Finding, from_validation, nearest, unusable
 from tocsin_cli.files.modules import declared_texts
+from tocsin_cli.files.numbers import changed_numbers
 
 SUFFIXES = (".tocsin.yaml", ".tocsin.yml")
 _OTHER_SUFFIXES = (".yaml", ".yml", ".json", ".tocsin")
@@ -94,6 +95,7 @@ class JobFile:
     says_paused: bool
     lists_limits: bool = False
     places: Mapping[str, Place]
+    number_warnings: Sequence[Problem] = ()
 
     @property
     def name(self) -> str:
@@ -254,10 +256,11 @@ def _jobs_of(
     documents, unreadable = read_all(text)
     findings += [_yaml_finding(name, fault) for fault in unreadable]
     defaults: Value = {}
+    defaults_document = None
     for document in documents:
         findings += [_yaml_finding(name, fault) for fault in document.faults]
         if isinstance(document.value, dict) and set(document.value) == {"defaults"}:
-            defaults = document.value["defaults"]
+            defaults, defaults_document = document.value["defaults"], document
             if defaults and (document is documents[-1] or not isinstance(defaults, dict)):
                 note(
                     f"warning: {name}: `defaults` is ignored; write it as a mapping before the jobs of its own file"
@@ -277,7 +280,7 @@ def _jobs_of(
             for pointer, detail, fix in problems
         ]
         if job is not None and not problems and not document.faults:
-            yield job
+            yield replace(job, number_warnings=tuple(changed_numbers(document, defaults_document)))
 
 
 def _yaml_finding(name: str, fault: YamlError) -> Finding:
@@ -311,7 +314,7 @@ def warnings_of(jobs: Iterable[JobFile], now: datetime) -> Iterator[Finding]:
     for entry in jobs:
         of_schedule = warnings_of_schedule(entry.job.schedule) if entry.job.schedule else []
         warnings = [Problem(**warning.as_dict()) for warning in of_schedule]
-        for warning in warnings + job_warnings(entry.job.document()):
+        for warning in (*warnings, *job_warnings(entry.job.document()), *entry.number_warnings):
             yield Finding(
                 file=entry.file,
                 place=nearest(entry.places, warning.pointer),

@@ -395,3 +395,24 @@ def test_edit_from_a_file_keeps_the_pause_and_the_set(tmp_path: Path, api: ApiSt
         set(),
         {"paused"},
     ]
+
+
+@pytest.mark.parametrize(
+    ("task", "warning"),
+    [
+        ("workflow: {name: a.b, args: [1.10]}", "#/task/workflow/args/0: warning: the number 1.10 becomes 1.1."),
+        ("workflow: {name: a.b, kwargs: {commit: 7795e08}}", "7795e08 becomes 779500000000.0"),
+        ("celery: {name: a.b, args: [1.123456789012345678]}", "becomes 1.1234567890123457"),
+        (f"http: {{url: 'https://x.example/', json: [{'1' * 32}]}}", "becomes 1.1111111111111112e+31"),
+        ("celery: {name: a.b, args: [1.10]}", None),
+        ("workflow: {name: a.b, args: ['1.10', 1.5, 2.0, 7, 1.0e-07, 1e-07]}", None),
+    ],
+)  # fmt: skip
+@pytest.mark.parametrize("form", ["name: a\ntask: {%s}", "defaults: {task: {%s}}\n---\nname: a"])
+def test_changed_number_gets_a_warning(
+    task: str, warning: str | None, form: str, tmp_path: Path, cli: Cli
+) -> None:
+    path = write(tmp_path, form % task)
+    result = cli("lint", path, "--strict")
+    assert (result.code, result.out.count(warning or "warning")) == ((1, 1) if warning else (0, 0))
+    assert cli("lint", path, "--strict", "--allow", "number_changed").code == 0

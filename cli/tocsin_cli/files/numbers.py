@@ -1,0 +1,26 @@
+"""Warnings about numbers in a job file that the task does not receive as they are written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from tocsin.errors import Problem
+from tocsin.json_losses import changed_number, loses_digits
+from tocsin.yaml_strict import Document
+
+
+def changed_numbers(job: Document, defaults: Document | None) -> Iterator[Problem]:
+    """Yield a warning for each changed number of the job's task, also for one that it inherits."""
+    floats = dict(job.floats)
+    for default_pointer, text in defaults.floats.items() if defaults else ():
+        if (pointer := default_pointer.replace("/defaults", "", 1)) not in job.places:
+            floats[pointer] = text
+    for pointer, text in floats.items():
+        # A workflow converts a number for a `str` or a `Decimal`, so its spelling matters too.
+        is_changed = _loses_spelling if pointer.startswith("#/task/workflow/") else loses_digits
+        if pointer.startswith("#/task/") and is_changed(text):
+            yield changed_number(text, pointer)
+
+
+def _loses_spelling(number: str) -> bool:
+    return number.replace(".0e", "e") != repr(float(number))  # an export writes 1e-07 as 1.0e-07
