@@ -7,6 +7,7 @@ from typing import Any
 
 from tocsin import schedules, yaml_strict
 from tocsin.errors import TocsinError
+from tocsin.json_losses import changed_number, loses_digits
 from tocsin.model.problems import parse_job
 from tocsin.model.status import SERVER_FIELDS
 from tocsin_api.console.api_client import RefusedError
@@ -83,6 +84,11 @@ def parse_mapping(text: str) -> dict[str, Any]:
                 "fix": "write fields as `name: value`",
             },
         )
+    for pointer, number in documents[0].floats.items():
+        if loses_digits(number):
+            loss = changed_number(number)
+            detail = f"line {documents[0].places[pointer].line}: {loss.detail}"
+            raise RefusedError(422, {"title": "A value would be changed", "detail": detail, "fix": loss.fix})
     return after
 
 

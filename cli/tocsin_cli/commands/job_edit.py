@@ -197,6 +197,9 @@ def _load(path: str) -> list[JobFile]:
     loaded = load([path])
     if loaded.findings:
         raise failure(loaded.findings)
+    for entry in loaded.jobs:
+        for warning in entry.number_warnings:  # the server does not see how a number was written
+            note(f"warning: {entry.name}: {warning.detail}; {warning.fix}")
     return loaded.jobs
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from decimal import Decimal
 
 from tocsin.errors import Problem
 from tocsin.json_losses import changed_number, loses_digits
@@ -23,4 +24,5 @@ def changed_numbers(job: Document, defaults: Document | None) -> Iterator[Proble
 
 
 def _loses_spelling(number: str) -> bool:
-    return number.replace(".0e", "e") != repr(float(number))  # an export writes 1e-07 as 1.0e-07
+    written = Decimal(number.replace(".0e", "e"))  # an export writes 1e-07 as 1.0e-07
+    return written.as_tuple() != Decimal(repr(float(number))).as_tuple()

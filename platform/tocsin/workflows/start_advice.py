@@ -9,8 +9,8 @@ def unused_id_rules(workflow_id: object, if_running: object, if_ended: object) -
     """Return a warning for each rule about the reuse of an ID that does not take effect."""
     if workflow_id and (if_running, if_ended) == ("terminate", "refuse"):
         detail = (
-            "ifEnded: refuse does not prevent a second run: with ifRunning: terminate,"
-            " a repeated start replaces the running workflow and gets new idempotency keys"
+            "ifEnded: refuse does not prevent a second run, because `terminate`"
+            " replaces a running workflow by one with new idempotency keys"
         )
         fix = "set ifRunning to use or fail if the work must happen once"
         return [Problem(pointer="#/ifEnded", code="no_effect", detail=detail, fix=fix)]

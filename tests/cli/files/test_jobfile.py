@@ -405,7 +405,7 @@ def test_edit_from_a_file_keeps_the_pause_and_the_set(tmp_path: Path, api: ApiSt
         ("celery: {name: a.b, args: [1.123456789012345678]}", "becomes 1.1234567890123457"),
         (f"http: {{url: 'https://x.example/', json: [{'1' * 32}]}}", "becomes 1.1111111111111112e+31"),
         ("celery: {name: a.b, args: [1.10]}", None),
-        ("workflow: {name: a.b, args: ['1.10', 1.5, 2.0, 7, 1.0e-07, 1e-07]}", None),
+        ("workflow: {name: a.b, args: ['1.10', 1.5, 2.0, 7, 1.0e-07, 1e-07, 0.00001]}", None),
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("form", ["name: a\ntask: {%s}", "defaults: {task: {%s}}\n---\nname: a"])
@@ -416,3 +416,11 @@ def test_changed_number_gets_a_warning(
     result = cli("lint", path, "--strict")
     assert (result.code, result.out.count(warning or "warning")) == ((1, 1) if warning else (0, 0))
     assert cli("lint", path, "--strict", "--allow", "number_changed").code == 0
+
+
+def test_job_create_warns_about_a_changed_number(tmp_path: Path, api: ApiStub, cli: Cli) -> None:
+    api.answer("POST", "/jobs", 201, job())
+    api.answer("GET", "/jobs/name:a", 200, job())
+    path = write(tmp_path, "name: a\ntask: {workflow: {name: a.b, args: [1.10]}}")
+    result = cli("job", "create", "-f", path, api=api)
+    assert (result.code, result.err.count("1.10 becomes 1.1")) == (0, 1)
