@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tocsin.workflows.errors import ActivityError as ActivityError
     from tocsin.workflows.errors import PermanentError as PermanentError
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 
 def __getattr__(name: str) -> Any:
