@@ -9,11 +9,11 @@ import os
 
 from celery import Celery, chord
 
-import tocsin_tasks
+import tocsin_track
 from tocsin import durable
 
 # The app has the module's name because Celery derives task names from the app when this file runs as a script.
-app = tocsin_tasks.track(Celery("sample_canvas", broker=os.environ.get("TOCSIN_BROKER_URL")))
+app = tocsin_track.track(Celery("sample_canvas", broker=os.environ.get("TOCSIN_BROKER_URL")))
 app.conf.update(task_default_queue="samples", task_ignore_result=True)
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import tocsin  # noqa: F401  (explains the modules that tocsin-client lacks)
+
 
 def __getattr__(name: str) -> Any:
     if name == "Scheduler":

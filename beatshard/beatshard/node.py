@@ -50,6 +50,7 @@ from tocsin.config import topology
 from tocsin.config.coordinator_address import parse_auth
 from tocsin.config.queues import is_amqp
 from tocsin.config.settings import Settings, parse_address
+from tocsin.library_versions import check_library_of
 from tocsin.stop_signals import on_stop_signal
 from tocsin.store.shards import connect
 from tocsin.telemetry import endpoint, logs, traces
@@ -78,6 +79,7 @@ def publisher_for(settings: Settings) -> Publisher:
 def coordinator_for(settings: Settings) -> Coordinator:
     """Return the configured coordinator: ZooKeeper, or leases in the first shard."""
     if settings.zookeeper is not None:
+        check_library_of("TOCSIN_COORDINATOR", "kazoo")  # before the import, which an old version can fail
         from beatshard.coordination.zookeeper import ZooKeeperCoordinator  # kazoo loads only where it is used
 
         return ZooKeeperCoordinator(

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator
+from contextlib import suppress
+from importlib.metadata import PackageNotFoundError, version
 from typing import Any
 
 from beatshard.celery_beat.entries import entries_of, jobs_of
@@ -44,6 +46,14 @@ def variables(cluster: Cluster) -> Iterator[Finding]:
         if name.startswith("TOCSIN_") and (warning := settings_module.unknown(name, value)):
             detail, _, remedy = warning.partition(": ")
             yield finding("setting_unknown", detail, remedy=remedy)
+
+
+def packages(cluster: Cluster) -> Iterator[Finding]:
+    """Check for tocsin-client next to tocsin: an upgrade or removal of either one changes the files of both."""
+    with suppress(PackageNotFoundError):
+        yield finding(
+            "packages_overlap", f"tocsin-client {version('tocsin-client')} is installed next to tocsin"
+        )
 
 
 def entries(cluster: Cluster) -> Iterator[Finding]:
@@ -157,6 +167,7 @@ def own_role(cluster: Cluster) -> Iterator[Finding]:
 
 CHECKS: tuple[Any, ...] = (
     variables,
+    packages,
     direct_addresses,
     own_role,
     entries,

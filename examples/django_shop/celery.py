@@ -2,9 +2,9 @@
 
 from celery import Celery
 
-import tocsin_tasks  # or the small package tocsin_track, where tocsin is not installed
+import tocsin_track
 
 app = Celery("django_shop")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks()
-tocsin_tasks.delay(app)
+tocsin_track.delay(app)

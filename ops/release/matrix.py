@@ -16,6 +16,8 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
+from tocsin.library_versions import LIBRARIES, requirement_of
+
 ROOT = Path(__file__).resolve().parents[2]
 UV = Path(sys.executable).with_name("uv")
 # The tests that depend most on the versions of Python, the libraries and the servers.
@@ -79,12 +81,22 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(UV, "build", "--quiet", "--wheel", "--out-dir", directory)
     (wheel,) = directory.glob("*.whl")
     resolve = f"--quiet {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
-    _run(UV, "pip", "compile", "--python", venv, *resolve.split(), "--output-file", pins, "pyproject.toml")
+    compile_pins = (UV, "pip", "compile", "--python", venv, *resolve.split(), "-o", pins, "pyproject.toml")
+    _run(*compile_pins)
     print(*pins.read_text().split(), flush=True)
     install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv)
     _run(*install, "--constraint", pins, f"{wheel}[dev]")
-    _run(venv / "bin/python", ROOT / "ops/release/smoke.py")
+    # The client of the smoke test has only the light wheel.
+    client = directory / "client"
+    _run(UV, "venv", "--quiet", "--python", conda / "bin/python", client)
+    _run(UV, "pip", "install", "--quiet", "--python", client, "--constraint", pins, ROOT / "client")
+    _run(client / "bin/python", ROOT / "ops/release/smoke.py", venv / "bin/tocsin")
 
+    # The smoke test has used no feature that needs a newer library than the installation does.
+    features = directory / "features.txt"
+    features.write_text("\n".join(map(requirement_of, LIBRARIES)))
+    pins.unlink()
+    _run(*compile_pins, "--constraint", features)
     # Overridden, because some tools of the tests declare higher bounds than tocsin.
     _run(*install, "--override", pins, f"{wheel}[test]", *versions.test_packages)
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}

@@ -1,4 +1,9 @@
-"""First minutes of a user, with the installation that runs this file: `tocsin dev`, an HTTP job and a workflow."""
+"""First minutes of a user: `tocsin dev`, an HTTP job and a workflow.
+
+    python ops/release/smoke.py [COMMAND]
+
+COMMAND is the path of `tocsin`, by default that of the installation that runs this file.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,7 @@ from pathlib import Path
 
 from tocsin import Client
 
-TOCSIN = str(Path(sys.executable).with_name("tocsin"))
+TOCSIN = sys.argv[1] if sys.argv[1:] else str(Path(sys.executable).with_name("tocsin"))
 TIMEOUT = 120.0  # seconds for each step
 
 

@@ -4,6 +4,8 @@
 `AsyncClient` and `job` are the Python API: docs/guides/python.md.
 """
 
+import os
+import sys
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -17,6 +19,11 @@ if TYPE_CHECKING:
     from tocsin.workflows.errors import PermanentError as PermanentError
 
 __version__ = "0.5.0"
+
+if not os.path.exists(os.path.join(os.path.dirname(__file__), "store", "__init__.py")):
+    from tocsin.client_package import MissingModuleFinder
+
+    sys.meta_path.append(MissingModuleFinder)
 
 
 def __getattr__(name: str) -> Any:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import tocsin  # noqa: F401  (explains the modules that tocsin-client lacks)
 from tocsin_tasks.celery_tasks.tracking import delay as delay
 from tocsin_tasks.celery_tasks.tracking import track as track
 

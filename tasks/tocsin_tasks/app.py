@@ -28,6 +28,7 @@ from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp, release_pool
 from tocsin.config.settings import Settings, load
 from tocsin.config.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError
+from tocsin.library_versions import check_library_of
 from tocsin.model.status import Tier
 from tocsin.telemetry import traces
 from tocsin_tasks.execution.observer import Counters
@@ -93,6 +94,7 @@ class TocsinApp(OwnBrokerApp):
     def open_engine(self) -> None:
         """Connect to the container engine if it is configured. Raises InvalidError when it does not respond."""
         if "docker" in slot_counts(self.settings) and self.engine is None:
+            check_library_of("TOCSIN_DOCKER_URL", "docker")
             from tocsin_tasks.containers.engine import Engine  # loaded here, because it needs the docker SDK
             from tocsin_tasks.containers.janitor import owner_of
 

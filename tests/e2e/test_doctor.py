@@ -9,10 +9,12 @@ from __future__ import annotations
 import json
 import re
 import sys
+import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import kombu
@@ -502,8 +504,20 @@ def demand(module: Any, name: str, wanted: Any) -> Planted:
         yield {}, "99"
 
 
+@contextmanager
+def client_package(cluster: Cluster) -> Planted:
+    """Put the metadata of tocsin-client on the path."""
+    with tempfile.TemporaryDirectory() as directory, pytest.MonkeyPatch.context() as patch:
+        metadata = Path(directory, "tocsin_client-0.5.0.dist-info/METADATA")
+        metadata.parent.mkdir()
+        metadata.write_text("Name: tocsin-client\nVersion: 0.5.0\n")
+        patch.syspath_prepend(directory)
+        yield {}, "tocsin-client 0.5.0"
+
+
 FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     "setting_unknown": lambda _: setting("TOCSIN_RETENTION_DAY", "3", "write TOCSIN_RETENTION_DAYS"),
+    "packages_overlap": client_package,
     "entry_refused": lambda _: setting("TOCSIN_CELERY_APP", "celery_beat.refused_app", "at least one second"),
     "database_unreachable": database_unreachable,
     "database_old": lambda _: demand(database_checks, "OLDEST_POSTGRES", 99),

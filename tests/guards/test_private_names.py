@@ -15,6 +15,7 @@ from packaging.requirements import Requirement
 
 from tests.guards.sources import all_modules, shown
 from tests.support.paths import ROOT
+from tocsin.library_versions import LIBRARIES
 
 # By the module that defines them. The place of use says why no public interface serves.
 PRIVATE = {
@@ -42,7 +43,7 @@ PRIVATE = {
 }
 # Methods that the source replaces in a class or an object, by the module that defines them.
 REPLACED = {
-    "anyio._backends._asyncio": ("_deliver_cancellation", "_child_scopes"),
+    "anyio._backends._asyncio": ("_deliver_cancellation", "_child_scopes", "__enter__"),
     "asyncio.tasks": ("all_tasks", "as_completed"),
     "logging.__init__": ("basicConfig",),
     "celery.app.amqp": ("send_task_message",),
@@ -181,10 +182,11 @@ def test_exactly_the_listed_methods_are_overridden() -> None:
     assert set(output.split()) == {f"{cls}.{name}" for cls, names in classes for name in names.split()}
 
 
-def test_packages_with_used_internals_have_an_upper_bound() -> None:
+def test_packages_with_used_internals_have_an_upper_bound_or_a_check() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     requirements = map(Requirement, project["dependencies"])
     bounded = {item.name for item in requirements if any(part.operator == "<" for part in item.specifier)}
+    bounded |= {name for name, library in LIBRARIES.items() if library.untested}
     packages = {name.partition(".")[0] for name in (*PRIVATE, *REPLACED, *OVERRIDDEN)}
     # django-celery-beat is a dependency of the team's project, not of tocsin.
     assert packages - sys.stdlib_module_names - {"django_celery_beat"} == bounded

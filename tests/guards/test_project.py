@@ -5,17 +5,35 @@ from __future__ import annotations
 import re
 import tomllib
 from importlib.metadata import packages_distributions
+from typing import Any
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.guards.sources import all_modules, imports
 from tests.support.paths import ROOT
 from tocsin import __version__
+from tocsin.library_versions import LIBRARIES, requirement_of
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+CLIENT = tomllib.loads((ROOT / "client/pyproject.toml").read_text())["project"]
 # tzdata is read as files. kombu imports packaging, and httpcore sniffio, without declaring it.
 NOT_IMPORTED = {"tzdata", "packaging", "sniffio"}
+
+# Versions that public Celery projects had pinned in 2026, as far as tocsin depends on the package.
+PINS = {
+    "Saleor": "anyio==4.10.0 celery==5.6.3 psycopg==3.3.4 tzdata==2025.2",
+    "paperless-ngx": "anyio==4.12.1 celery==5.6.3 psycopg==3.3.0 sqlalchemy==2.0.46",
+    "Onyx": "anyio==4.11.0 celery==5.5.1 tzdata==2025.2",
+    "Indico": "celery==5.6.3 sqlalchemy==1.4.54",
+    "Read the Docs": "anyio==4.14.2 celery==5.6.3 pydantic==2.13.4",
+    "wger": "celery==5.6.3 psycopg==3.3.4 pydantic==2.13.4",
+    "Nautobot": "celery==5.6.3",
+    "BookWyrm": "celery==5.6.2 psycopg==3.2.9 redis==5.0.3",
+    "Plane": "anyio==4.17.0 celery==5.4.0 psycopg==3.3.0 uvicorn==0.29.0",
+    "DefectDojo": "anyio==4.17.0 celery==5.6.3 psycopg==3.3.4 sqlalchemy==2.0.51",
+}
 
 
 def test_every_dependency_is_imported() -> None:
@@ -29,12 +47,33 @@ def test_every_dependency_is_imported() -> None:
 def test_constraints_pin_every_dependency_within_its_bounds() -> None:
     pins = dict(re.findall(r"^([\w-]+)==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE))
     extras = PROJECT["optional-dependencies"]
-    for requirement in map(Requirement, [*PROJECT["dependencies"], *extras["dev"], *extras["otel"]]):
+    features = [requirement_of(name) for name in LIBRARIES]
+    for requirement in map(
+        Requirement, [*PROJECT["dependencies"], *extras["dev"], *extras["otel"], *features]
+    ):
         pin = pins.get(canonicalize_name(requirement.name), "0")
         assert pin in requirement.specifier, f"{requirement}: run make constraints"
+
+
+@pytest.mark.parametrize(("package", "conflicts"), [(PROJECT, {"Indico": "sqlalchemy"}), (CLIENT, {})])
+def test_bounds_allow_the_pins_of_public_projects(package: dict[str, Any], conflicts: dict[str, str]) -> None:
+    bounds = {item.name: item.specifier for item in map(Requirement, package["dependencies"])}
+    assert conflicts == {
+        project: name
+        for project, pins in PINS.items()
+        for name, version in (pin.split("==") for pin in pins.split())
+        if name in bounds and version not in bounds[name]
+    }
+
+
+def test_client_package_has_the_bounds_of_the_full_one() -> None:
+    """Otherwise the release check, which tests the bounds of the full one, would not cover them."""
+    assert set(CLIENT["dependencies"]) < set(PROJECT["dependencies"])
+    for key in ("requires-python", "scripts", "entry-points"):
+        assert CLIENT[key] == PROJECT[key]
 
 
 def test_version_is_the_same_everywhere() -> None:
     track = tomllib.loads((ROOT / "track/pyproject.toml").read_text())["project"]
     newest_entry = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
-    assert {PROJECT["version"], track["version"], newest_entry} == {__version__}
+    assert {PROJECT["version"], CLIENT["version"], track["version"], newest_entry} == {__version__}

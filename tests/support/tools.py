@@ -26,7 +26,13 @@ def cached(name: str, fill: Callable[[Path], None]) -> Path:
     return _CACHE / name
 
 
+def uv(*arguments: str | Path) -> None:
+    """Run uv with a cache in the checkout."""
+    subprocess.run(
+        [sys.executable, "-m", "uv", "--quiet", f"--cache-dir={_CACHE / 'uv'}", *arguments], check=True
+    )
+
+
 def install_packages(directory: Path, *requirements: str | Path) -> None:
     """Install Python packages into a directory for PYTHONPATH."""
-    uv = [sys.executable, "-m", "uv", "--quiet", f"--cache-dir={_CACHE / 'uv'}", "pip", "install"]
-    subprocess.run([*uv, "--python", sys.executable, "--target", directory, *requirements], check=True)
+    uv("pip", "install", "--python", sys.executable, "--target", directory, *requirements)

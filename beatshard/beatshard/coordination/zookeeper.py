@@ -32,10 +32,11 @@ from beatshard.coordination.coordinator import (
     plan_ownership,
 )
 from beatshard.coordination.held_partitions import FENCE, HeldPartitions, View
-from beatshard.coordination.zookeeper_session import ERRORS, Write, ZooKeeperSession
+from beatshard.coordination.zookeeper_session import ERRORS, Write, ZooKeeperSession, has_private_handshake
 from tocsin.clock import monotonic
 from tocsin.config.coordinator_address import ZooKeeperAddress
 from tocsin.ids import PARTITIONS
+from tocsin.library_versions import check_library_of
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -55,6 +56,7 @@ class ZooKeeperCoordinator(HeldPartitions):
         next_auth: tuple[str, str] | None = None,
         clock: Callable[[], float] = monotonic,
     ) -> None:
+        check_library_of("TOCSIN_COORDINATOR", "kazoo", has_private_names=has_private_handshake())
         super().__init__(clock)
         self._address = address
         self._lease = lease

@@ -48,6 +48,11 @@ _BATCH = 128  # nodes created or deleted in one transaction
 _OWN_ACCESS = [make_acl("auth", "", all=True)]
 
 
+def has_private_handshake() -> bool:
+    """Return whether this version of kazoo has the method that sessions replace."""
+    return hasattr(getattr(KazooClient(), "_connection", None), "_invoke")
+
+
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
     """kazoo's thread handler, with a connect timeout and a way to close the connection."""
 

@@ -32,6 +32,7 @@ class Kind(NamedTuple):
 E, W, N = Level.ERROR, Level.WARNING, Level.NOTE
 KINDS: dict[str, Kind] = {
     "setting_unknown": Kind(W, "{remedy}"),
+    "packages_overlap": Kind(W, "run `pip uninstall tocsin-client tocsin`, then install only tocsin"),
     "entry_refused": Kind(W, "{remedy}"),
     "database_unreachable": Kind(E, "{remedy}"),
     "database_foreign": Kind(E, "{remedy}"),

@@ -1,7 +1,7 @@
 """Task kind `celery`: a task of your own Celery app, sent by name.
 
 The run succeeds when the broker has the message. With `completion: callback` it lasts until your Celery worker
-reports how the task ended, for which its app calls `tocsin_tasks.track(app)`.
+reports how the task ended, for which its app calls `tocsin_track.track(app)`.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class CeleryTask(Document):
     completion: Literal["broker", "callback"] = Field(
         "broker",
         description="`broker`: the run succeeds when the broker has the message. `callback`: the run "
-        "succeeds when the task does, as reported by your app, which calls `tocsin_tasks.track(app)`.",
+        "succeeds when the task does, as reported by your app, which calls `tocsin_track.track(app)`.",
     )
     app_entry: bool = Field(
         False,

@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Any
 
 from tocsin.errors import ScheduleError
+from tocsin.library_versions import LibraryError, check_library
 from tocsin.schedules.budget import spend
 
 _LANGUAGE = "en_US"  # otherwise the names depend on the locale of the process
@@ -22,16 +23,15 @@ _YEAR_STEPS = 500  # computing the holidays of a year takes about as long as thi
 _COMPLETE_YEARS = {"IN": range(2001, 2036)}  # in other years the package lacks the Hindu holidays
 
 
+@cache
 def _package() -> ModuleType:
     try:
-        import holidays
-    except ImportError:
-        raise ScheduleError(
-            code="holidays_missing",
-            field="except",
-            detail="holiday calendars need the Python package `holidays`",
-            fix="run `pip install holidays` for all nodes, workers and APIs",
-        ) from None
+        check_library("holidays")
+    except LibraryError as error:
+        fix = f"{error.fix} for all nodes, workers, APIs and clients"
+        raise ScheduleError(code="holidays_missing", field="except", detail=error.detail, fix=fix) from None
+    import holidays
+
     return holidays
 
 

@@ -1,4 +1,4 @@
-"""The one change to anyio, which applies only while a workflow's loop runs.
+"""Changes to anyio, which apply only while a workflow's loop runs.
 
 A cancel scope keeps its children in a set, ordered by their addresses, but a workflow must cancel them in one order.
 Stored histories have the order of a walk through the scopes, and no public interface shows how scopes are nested.
@@ -13,6 +13,8 @@ from functools import cache
 from importlib import import_module
 from typing import Any
 
+from tocsin.library_versions import LibraryError, check_library
+
 log = logging.getLogger(__name__)
 
 
@@ -24,22 +26,42 @@ class _Scopes(set[Any]):
 
 
 @cache
-def order_cancellations(loop_class: type[Any]) -> None:
-    """Make anyio cancel tasks in the order of their creation, in loops of this class."""
+def adapt(loop_class: type[Any]) -> None:
+    """Prepare anyio's cancel scopes for loops of this class, or make these loops refuse them."""
     try:
         scope_class = import_module("anyio._backends._asyncio").CancelScope
-        deliver = scope_class._deliver_cancellation
     except (ImportError, AttributeError) as error:  # workflows that do not use anyio must still run
         log.warning(
             "anyio_not_adapted: workflows cannot use the cancel scopes of this version of anyio: %s", error
         )
         return
+    scope, names = scope_class(), ("_deliver_cancellation", "_child_scopes", "_host_task")
+    try:
+        check_library("anyio", has_private_names=all(hasattr(scope, name) for name in names))
+    except LibraryError as error:
+        _refuse_scopes(scope_class, loop_class, str(error))
+    else:
+        _order_cancellations(scope_class, loop_class)
+
+
+def _refuse_scopes(scope_class: Any, loop_class: type[Any], reason: str) -> None:
+    """Mark the loop instead of raising an exception, which would fail the workflow or be caught by its code."""
+    enter = scope_class.__enter__
+
+    def enter_scope(scope: Any) -> Any:
+        if isinstance(loop := events._get_running_loop(), loop_class):
+            loop.refusal = reason
+        return enter(scope)
+
+    scope_class.__enter__ = enter_scope
+
+
+def _order_cancellations(scope_class: Any, loop_class: type[Any]) -> None:
+    """Make anyio cancel tasks in the order of their creation."""
+    deliver = scope_class._deliver_cancellation
 
     def deliver_cancellation(scope: Any, *origin: Any) -> Any:
-        if (
-            isinstance(events._get_running_loop(), loop_class)
-            and len(getattr(scope, "_child_scopes", ())) > 1
-        ):
+        if isinstance(events._get_running_loop(), loop_class) and len(scope._child_scopes) > 1:
             scope._child_scopes = _Scopes(scope._child_scopes)
         return deliver(scope, *origin)
 

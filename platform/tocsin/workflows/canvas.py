@@ -5,7 +5,7 @@
 
     durable(chord([count.s(n) for n in range(100)], total.s())).start("report-7")
 
-Each task is sent by name to the team's own Celery workers, whose app reports its end (`tocsin_tasks.track(app)`).
+Each task is sent by name to the team's own Celery workers, whose app reports its end (`tocsin_track.track(app)`).
 Results are stored in the workflow's history: a chord is counted there, not in a result backend, and a chain continues
 where it was. Failed tasks are retried according to the activity's options.
 """

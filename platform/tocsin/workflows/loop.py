@@ -28,6 +28,7 @@ from typing import Any, Protocol
 
 from tocsin.workflows import anyio_support
 from tocsin.workflows.causes import Causes
+from tocsin.workflows.errors import OutsideError
 
 log = logging.getLogger(__name__)
 STEPS = 1_000_000  # limit of callbacks after one input, which stops a loop that never waits
@@ -129,6 +130,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._cancel_rounds: dict[object, int] = {}  # by cancel scope of anyio, since the loop began to run
         self._postponed: list[asyncio.Handle] = []  # callbacks that wait until the loop has other work
         self._scope_class: type | None = None
+        self.refusal = ""  # why this process cannot run the code
         self._notice_anyio()
 
     def _notice_anyio(self) -> None:
@@ -136,16 +138,18 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             scope_class := getattr(sys.modules.get("anyio"), "CancelScope", None)
         ):
             self._scope_class = scope_class
-            anyio_support.order_cancellations(WorkflowLoop)
+            anyio_support.adapt(WorkflowLoop)
 
     def run(self) -> None:
-        """Run until all tasks wait. Raises RuntimeError if they never do."""
+        """Run until all tasks wait. Raises RuntimeError if they never do, OutsideError with the `refusal`."""
         if not self._ready:
             return
         if self._cancel_rounds:
             self._ready += self._postponed
             self._cancel_rounds, self._postponed = {}, []
         self._as_running_loop(self._run_ready)
+        if self.refusal:
+            raise OutsideError(self.refusal)
 
     @property
     def backlog(self) -> int:

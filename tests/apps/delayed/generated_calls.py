@@ -8,9 +8,10 @@ import json
 import random
 import sys
 
-import tocsin_track
 from celery import Celery
 from kombu import Exchange, Queue, binding
+
+import tocsin_track
 
 DAY, CALLS = 86_400, 12
 PRIORITY_STEPS = ([0, 3, 6, 9], [0, 3, 6, 9], list(range(10)), [0, 5], [1, 2, 3])
