@@ -14,7 +14,6 @@ PYTEST = $(BIN)/python -m pytest -n $(TEST_WORKERS) --no-loadscope-reorder
 CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
-COMPOSE = $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) -f compose/docker-compose.yml
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards
 
 # The tests start hundreds of processes: what one has compiled serves the next.
@@ -23,7 +22,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check constraints docs site test test-slow test-image test-long release-check root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean cluster cluster-down cluster-test
+.PHONY: help dev install check constraints docs site test test-slow test-image test-long release-check root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean offline-images compose-test cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -103,20 +102,17 @@ failover: services $(VENV)/.test ## Measure fail-over, graceful stops, moved par
 zone-loss: services $(VENV)/.test ## Kill one of three zones, with the primary PostgreSQL server, and count missed and repeated runs
 	@$(CHAOS).zone_loss $(ARGS)
 
-image: ## Build the container image tocsin:dev from a wheel, with a list of its components
+image: ## Build the container image tocsin:dev, reproducibly and with a list of its components
 	@PYTHON=$(PYTHON) ops/offline/images.sh tocsin
 
-cluster: ## Start the development cluster in containers; with BASE_IMAGE from a registry, Grafana as well
-	@compose/secrets.sh
-	@PYTHON=$(PYTHON) ops/offline/images.sh
-	@COMPOSE="$(COMPOSE)" $(COMPOSE) $(if $(BASE_IMAGE),--profile grafana) up --detach --no-build
-	@$(COMPOSE) logs --no-log-prefix banner 2>/dev/null || $(COMPOSE) logs banner
+offline-images: ## Build substitutes for the official images of compose.yaml, for a machine without a registry
+	@ops/offline/images.sh servers
 
-cluster-down: ## Remove the development cluster and its data
-	@$(COMPOSE) --profile docker --profile grafana down --volumes --remove-orphans
+compose-test: $(VENV)/.dev ## Use `docker compose up` as a developer does; ARGS=--official pulls the official images
+	@PYTHONPATH=ops $(BIN)/python -m cluster.development $(ARGS)
 
-cluster-test: ## Start a cluster in containers, load it, kill parts of it, judge and remove it; ARGS=--no-build
-	@PYTHONPATH=ops PYTHON=$(PYTHON) $(PYTHON) -m cluster $(ARGS)
+cluster-test: ## Start a replicated cluster in containers, load it, kill parts of it and judge; ARGS=--official
+	@PYTHONPATH=ops $(PYTHON) -m cluster $(ARGS)
 
 clean: ## Remove what was built, the virtual environment included
 	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -41,6 +41,16 @@ jobs:
       - run: make dev ARGS=--help
       - run: .venv/bin/python ops/release/smoke.py
 
+  # The other jobs build their images from Debian's packages. This one runs compose.yaml with the official ones.
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+      - run: make compose-test ARGS=--official
+      - if: github.event_name != 'pull_request' && github.event_name != 'push'
+        run: make cluster-test ARGS=--official
+
   release-check:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04

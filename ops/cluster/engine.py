@@ -1,4 +1,4 @@
-"""Container management for `make cluster-test`: start, wait, inject faults, inspect and tear down.
+"""Container management for the tests of compose.yaml: start, wait, inject faults, inspect and tear down.
 
 All operations use the `docker` command and Compose (the plugin if installed, otherwise the 1.29 command) under a
 unique project name. Published ports are chosen from the free ones, unless API_PORT and similar variables set them.
@@ -18,8 +18,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-_FILES = ("compose/docker-compose.yml", "compose/docker-compose.test.yml")
-_PORTS = ("API_PORT", "FLOWER_PORT", "PROMETHEUS_PORT", "RABBITMQ_UI_PORT")
+_PORTS = (
+    "API_PORT", "FLOWER_PORT", "POSTGRES_PORT", "RABBITMQ_PORT", "RABBITMQ_UI_PORT", "REDIS_PORT", "ZOOKEEPER_PORT",
+)  # fmt: skip
+_START_SECONDS = 600.0
 _LOOK_SECONDS = 1.0
 
 
@@ -28,10 +30,12 @@ class ClusterError(Exception):
 
 
 def docker(*arguments: str, check: bool = True) -> str:
-    """Run a docker command and return its stdout. Raises ClusterError with its stderr."""
+    """Run a docker command and return its stdout. Raises ClusterError with its output."""
     result = subprocess.run(["docker", *arguments], capture_output=True, text=True, check=False)
     if check and result.returncode != 0:
-        raise ClusterError(f"docker {' '.join(arguments[:3])}: {result.stderr.strip()[-2000:]}")
+        raise ClusterError(
+            f"docker {' '.join(arguments[:3])}: {(result.stdout + result.stderr).strip()[-2000:]}"
+        )
     return result.stdout
 
 
@@ -50,26 +54,37 @@ def _free_ports(count: int) -> list[int]:
 
 
 class Cluster:
-    """Compose cluster; a context manager that tears it down on exit."""
+    """Compose cluster; a context manager that tears it down on exit.
 
-    def __init__(self) -> None:
+    `official`: use the official images instead of those of ops/offline. `variables` are those of compose.yaml.
+    """
+
+    def __init__(self, *overlays: str, official: bool, **variables: str) -> None:
         self.project = f"tocsin-test-{os.getpid()}"
         free_ports = zip(_PORTS, _free_ports(len(_PORTS)), strict=True)
         self.ports = {name: int(os.environ.get(name) or port) for name, port in free_ports}
+        self._is_official = official
         self._environment = {
             **os.environ,
             **{name: str(port) for name, port in self.ports.items()},
-            "TOCSIN_HTTP_ALLOW": "api,witness",
+            **variables,
         }
+        if (engine := os.environ.get("DOCKER_HOST", "")).startswith("unix://"):
+            self._environment["DOCKER_SOCKET"] = engine.removeprefix("unix://")
         self._compose = [*compose_command(), "--project-name", self.project]
-        for file in _FILES:
-            self._compose += ["--file", str(ROOT / file)]
+        self._compose += ["--env-file", os.devnull if official else "ops/offline/images.env"]
+        for file in ("compose.yaml", *overlays):
+            self._compose += ["--file", file]
 
     def __enter__(self) -> Cluster:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.down()
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            for service, state in self.unwell().items() if kind else ():
+                print(f"--- {service} ({state})\n{self.logs(service)}", flush=True)
+        finally:
+            self.down()
 
     @property
     def api(self) -> str:
@@ -91,8 +106,19 @@ class Cluster:
         return result.stdout
 
     def up(self) -> None:
-        """Start all services; Compose waits for their dependencies."""
-        self.compose("up", "--detach", "--no-build")
+        """Build the images, start all services, wait until they are healthy, and print the durations."""
+        started_at = time.monotonic()
+        if (
+            not self._is_official
+            and subprocess.run([ROOT / "ops/offline/images.sh", "servers"], check=False).returncode
+        ):
+            raise ClusterError("the images of the servers were not built")
+        self.compose("build")
+        built_at = time.monotonic()
+        self.compose("up", "--detach")
+        self.wait_healthy(_START_SECONDS)
+        print(f"images built in {built_at - started_at:.0f} s", end="; ")
+        print(f"{len(self.states())} services healthy after {time.monotonic() - built_at:.0f} s", flush=True)
 
     def states(self) -> dict[str, str]:
         """Return each service's health, or its status if it has no health check."""
@@ -109,13 +135,13 @@ class Cluster:
         return states
 
     def wait_healthy(self, timeout: float) -> float:
-        """Wait until every service is healthy or has exited with 0; return the seconds taken. Raises ClusterError."""
+        """Wait until every service is healthy; return the seconds taken. Raises ClusterError."""
         return wait(timeout, lambda: not self.unwell(), lambda: f"not healthy: {self.unwell()}")
 
     def unwell(self) -> dict[str, str]:
-        """Return the services that are neither healthy nor successfully completed."""
+        """Return the services that are not healthy."""
         states = self.states() or {"all": "missing"}
-        return {name: state for name, state in states.items() if state not in ("healthy", "exited 0")}
+        return {name: state for name, state in states.items() if state != "healthy"}
 
     def container(self, service: str) -> str:
         """Return the ID of a service's container."""

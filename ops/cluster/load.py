@@ -26,6 +26,7 @@ class Wave:
     jobs: int
     start: datetime
     seconds: int
+    url: str = "http://witness:8080/ok"
 
     @property
     def end(self) -> datetime:
@@ -48,7 +49,7 @@ class Wave:
                 "name": f"{self.name}-{job}",
                 "schedule": schedule,
                 "catchUp": {"mode": "all", "window": "1h"},
-                "task": {"http": {"url": "http://witness:8080/ok", "method": "POST"}},
+                "task": {"http": {"url": self.url, "method": "POST"}},
             }
             call_api(f"{api}/jobs", document)
 

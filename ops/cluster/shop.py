@@ -5,15 +5,15 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from datetime import UTC, datetime
-from pathlib import Path
 
 from celery import Celery
 
 from tocsin_tasks import delay
 
-app = Celery("shop", broker=Path("/run/secrets/broker_url").read_text().strip())
+app = Celery("shop", broker=os.environ["TOCSIN_BROKER_URL"])
 app.conf.update(task_default_queue="shop", broker_transport_options={"confirm_publish": True})
 delay(app, after=0)
 

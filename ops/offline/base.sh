@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the base image of the cluster from Debian's packages, where no registry can be reached.
+# Make a base image from Debian's packages, where no registry can be reached.
 #
 #   ops/offline/base.sh [IMAGE]      default tocsin-base:bookworm; does nothing when it exists
 #

@@ -1,25 +1,26 @@
 #!/usr/bin/env bash
-# Build tocsin's image `tocsin:dev`, and those of the servers in the development cluster, on any Docker engine.
+# Build images without a registry, from Debian's packages.
 #
-#   ops/offline/images.sh [tocsin]                           from Debian's packages; `tocsin`: without the servers
-#   BASE_IMAGE=debian:bookworm-slim ops/offline/images.sh    from a registry's base image
+#   ops/offline/images.sh tocsin     `tocsin:dev`, packed; with BASE_IMAGE=debian:bookworm-slim, on a registry's base
+#   ops/offline/images.sh servers    the images in images.env, which compose.yaml can use in place of the official ones
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-ops/offline/wheelhouse.sh &
-wheels=$!
-if [ -z "${BASE_IMAGE:-}" ]; then
+[[ ${1:-} =~ ^(tocsin|servers)$ ]] || { echo "usage: ops/offline/images.sh tocsin|servers" >&2; exit 2; }
+if [ -z "${BASE_IMAGE:-}" ] || [ "$1" = servers ]; then
   BASE_IMAGE=tocsin-base:bookworm
   ops/offline/base.sh "$BASE_IMAGE"
 fi
+# A machine without a registry usually gets its packages through a proxy, whose certificate pip then needs in the build.
+for certificate in /usr/local/share/ca-certificates/*.crt; do
+  [ ! -f "$certificate" ] || cp "$certificate" compose/tocsin/
+done
 # Without BuildKit, which Debian does not ship. The host's network, because an engine's bridge may have no way out.
 build() { DOCKER_BUILDKIT=0 docker build --quiet --network host --build-arg "BASE_IMAGE=$BASE_IMAGE" "$@" >/dev/null; }
-servers() {
-  for server in zookeeper rabbitmq postgres redis prometheus; do
-    build --target "$server" --tag "tocsin-$server:dev" compose/servers
+if [ "$1" = tocsin ]; then
+  build --tag tocsin:unpacked .
+  "${PYTHON:-python3}" ops/offline/pack.py tocsin:unpacked tocsin:dev
+else
+  for server in postgres rabbitmq zookeeper redis; do
+    build --target "$server" --tag "tocsin-$server:dev" ops/offline/servers
   done
-}
-[ "${1:-}" = tocsin ] || servers &
-wait "$wheels"
-build --tag tocsin:unpacked compose/tocsin
-"${PYTHON:-python3}" ops/offline/pack.py tocsin:unpacked tocsin:dev
-wait $!
+fi

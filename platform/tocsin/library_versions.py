@@ -1,8 +1,8 @@
 """Versions of the libraries that only one feature needs.
 
 They are checked where the feature is used. A bound in pyproject.toml would also stop the projects that pin another
-version and never use the feature. A newer version is refused only if it lacks the private names that tocsin uses, since
-a fresh installation gets the newest one.
+version and never use the feature. A newer version is refused only if it lacks the private names that tocsin uses,
+since a fresh installation gets the newest one.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.guards.sources import all_modules
+from tests.guards.sources import all_modules, nodes_of
 from tests.support.manual import FENCE
 from tests.support.paths import ROOT
 
@@ -44,7 +44,7 @@ def strings() -> str:
     """Return the string literals of the product, without docstrings."""
     literals = []
     for _, source in all_modules():
-        nodes = list(ast.walk(ast.parse(source)))
+        nodes = nodes_of(source)
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         for node in nodes:
             if isinstance(node, ast.JoinedStr):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-from tests.guards.sources import PACKAGES, imports
+from tests.guards.sources import PACKAGES, imports, nodes_of
 from tests.support.paths import ROOT
 
 PACKAGE = tomllib.loads((ROOT / "client/pyproject.toml").read_text())
@@ -39,7 +39,7 @@ def client_modules() -> dict[str, Path]:
 def imported_modules(source: str) -> Iterator[str]:
     """Yield the modules that a file imports, including `module` in `from package import module`."""
     yield from (name for _, name in imports(source))
-    for node in ast.walk(ast.parse(source)):
+    for node in nodes_of(source):
         if isinstance(node, ast.ImportFrom) and (parts := (node.module or "").split("."))[0] in PACKAGES:
             folder = PACKAGES[parts[0]].joinpath(*parts[1:])
             names = (alias.name for alias in node.names)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from tests.guards.sources import all_modules, shown
+from tests.guards.sources import all_modules, nodes_of, shown
 
 MODULE_LINES = 1000
 FUNCTION_LINES = 80
@@ -16,7 +16,7 @@ def too_long(source: str) -> list[str]:
     lines = source.count("\n")
     if lines > MODULE_LINES:
         violations.append(f"module of {lines} lines")
-    for node in ast.walk(ast.parse(source)):
+    for node in nodes_of(source):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
             if length > FUNCTION_LINES:

@@ -8,7 +8,7 @@ import tarfile
 
 import pytest
 
-from tests.guards.sources import all_modules, dotted, shown
+from tests.guards.sources import all_modules, dotted, nodes_of, shown
 from tests.support.paths import ROOT
 from tests.support.previous import RELEASES
 
@@ -20,7 +20,7 @@ _EVENT = re.compile(rf'\b(?:log|logger)\.(?:{"|".join(_LEVELS)})\(\s*"([a-z]+_[a
 def wrong_messages(source: str) -> list[str]:
     """Return malformed messages as `line: message`; a message built at run time counts as malformed."""
     violations = []
-    for node in ast.walk(ast.parse(source)):
+    for node in nodes_of(source):
         if not (
             isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in _LEVELS
         ):

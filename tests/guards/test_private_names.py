@@ -7,13 +7,13 @@ import re
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
 
-from tests.guards.sources import all_modules, shown
+from tests.guards.sources import all_modules, nodes_of, shown
 from tests.support.paths import ROOT
 from tocsin.library_versions import LIBRARIES
 
@@ -43,7 +43,12 @@ PRIVATE = {
 }
 # Methods that the source replaces in a class or an object, by the module that defines them.
 REPLACED = {
-    "anyio._backends._asyncio": ("_deliver_cancellation", "_child_scopes", "__enter__"),
+    "anyio._backends._asyncio": (
+        "_deliver_cancellation",
+        "_child_scopes",
+        "__enter__",
+        "run_sync_in_worker_thread",
+    ),
     "asyncio.tasks": ("all_tasks", "as_completed"),
     "logging.__init__": ("basicConfig",),
     "celery.app.amqp": ("send_task_message",),
@@ -107,10 +112,10 @@ PUBLIC = {
 }  # fmt: skip
 
 
-def own_names(tree: ast.AST) -> set[str]:
+def own_names(nodes: Iterable[ast.AST]) -> set[str]:
     """Return the names that a module defines, or adds to objects under its own prefix."""
     names = set()
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
             names.add(node.name)
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
@@ -121,12 +126,12 @@ def own_names(tree: ast.AST) -> set[str]:
 
 
 def test_no_other_private_name_is_used() -> None:
-    trees = {path: ast.parse(text) for path, text in all_modules()}
+    trees = {path: nodes_of(text) for path, text in all_modules()}
     allowed = PUBLIC.union(*PRIVATE.values(), *map(own_names, trees.values()))
     assert [
         f"{shown(path)}:{node.lineno}: {node.attr}"
-        for path, tree in trees.items()
-        for node in ast.walk(tree)
+        for path, nodes in trees.items()
+        for node in nodes
         if isinstance(node, ast.Attribute) and re.match(r"_[a-zA-Z]", node.attr) and node.attr not in allowed
     ] == []
 
@@ -143,7 +148,7 @@ def test_dependency_has_its_private_names(module: str) -> None:
 
 def replaced_names(source: str) -> Iterator[str]:
     """Yield the attributes of other objects that get a function, by an assignment or a call like `setattr`."""
-    nodes = list(ast.walk(ast.parse(source)))
+    nodes = nodes_of(source)
     functions = {
         node.name
         for node in nodes

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 
-from tests.guards.sources import PACKAGES, all_modules, shown
+from tests.guards.sources import PACKAGES, all_modules, nodes_of, shown
 from tocsin.model.celery_task import MISSED_IN_OUTAGE, NOT_SENT
 from tocsin.store.transitions import previous_release
 
@@ -19,7 +19,7 @@ FOREIGN = {
 
 def compared_sentences(source: str) -> set[str]:
     """Return the texts of several words that are operands of a comparison."""
-    comparisons = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Compare))
+    comparisons = (node for node in nodes_of(source) if isinstance(node, ast.Compare))
     operands = (operand for node in comparisons for operand in (node.left, *node.comparators))
     items = (item for operand in operands for item in getattr(operand, "elts", [operand]))
     return {

@@ -14,6 +14,8 @@ MARKS = ("skip", "skipif", "xfail")
 
 def without_reason(source: str) -> list[str]:
     """List skips and expected failures that have no reason."""
+    if not any(f".{mark}" in source for mark in MARKS):  # parsing all tests would take seconds
+        return []
     tree = ast.parse(source)
     called = {id(node.func): node for node in ast.walk(tree) if isinstance(node, ast.Call)}
     violations = []

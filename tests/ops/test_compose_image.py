@@ -6,7 +6,6 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,36 +16,10 @@ from tests.support.receiver import Receiver
 _PARTS = ROOT / "compose" / "tocsin"
 
 
-@pytest.fixture
-def server() -> Iterator[socket.socket]:
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        yield listening
-
-
-def _peers() -> set[int]:
-    code = f"import sys; sys.path.insert(0, {str(_PARTS)!r}); import healthy; print(*healthy.peers({os.getpid()}))"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    return {int(port) for port in done.stdout.split()}
-
-
-def test_only_established_connections_of_the_process_count(server: socket.socket) -> None:
-    port = server.getsockname()[1]
-    assert port not in _peers(), "a listening socket is no connection"
-    with socket.create_connection(("127.0.0.1", port)):
-        assert port in _peers()
-    assert port not in _peers(), "a closed connection is none"
-
-
-def test_connection_of_another_process_does_not_count(server: socket.socket) -> None:
-    port = server.getsockname()[1]
-    code = f"import socket; s = socket.create_connection(('127.0.0.1', {port})); print(flush=True); input()"
-    with subprocess.Popen(
-        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    ) as other:
-        assert other.stdout is not None
-        assert other.stdout.readline() == b"\n"
-        assert port not in _peers()
-        other.communicate(b"\n")
+def test_health_check_fails_unless_the_process_is_ready(receiver: Receiver) -> None:
+    command = [sys.executable, str(_PARTS / "healthy.py"), f"{receiver.url}/status/503"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, "503" in result.stderr) == (1, True)
 
 
 def test_health_check_ignores_the_proxy_of_jobs(receiver: Receiver) -> None:

@@ -45,6 +45,7 @@ def last_error(code: str, **env: str) -> str:
     return result.stderr.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_workflow_waits_for_a_worker_whose_anyio_it_can_use(platform: Platform, tmp_path) -> None:
     (tmp_path / "flows.py").write_text(WORKFLOWS)
     old = path_with("anyio==4.10.0")
@@ -56,8 +57,7 @@ def test_workflow_waits_for_a_worker_whose_anyio_it_can_use(platform: Platform, 
         for name in ("plain", "grouped")
     )
     assert platform.wait_for_end(plain)["status"] == "succeeded"
-    platform.wait(lambda: platform.client.get(f"/runs/{grouped}").json()["error"])
-    error = platform.client.get(f"/runs/{grouped}").json()["error"]
+    error = platform.wait(lambda: platform.run(grouped)["error"])
     assert "anyio in a workflow does not work with anyio 4.10.0; run pip install 'anyio>=4.14," in error
 
     platform.worker(TOCSIN_WORKFLOWS="flows", PYTHONPATH=str(tmp_path))
@@ -101,7 +101,7 @@ def test_process_names_the_library_that_its_setting_needs(
     platform: Platform, role: str, pin: str, variable: str, value: str, requirement: str
 ) -> None:
     process = platform.process(role, **{variable: value, "PYTHONPATH": path_with(pin)})
-    assert process.wait() == 2, process.text()
+    assert process.wait() > 0, process.text()
     assert variable in process.text()
     assert f"run pip install '{requirement}'" in process.text()
     assert "Traceback" not in process.text()

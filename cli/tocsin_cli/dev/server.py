@@ -11,7 +11,7 @@ Shutdown (SIGINT or SIGTERM): the node and the worker stop first, with DRAIN_SEC
 the databases and the target. A second signal kills the children immediately; the databases then stop by themselves,
 since their supervisors watch this process.
 
-Weakness: there is only one node and one worker. Use the compose cluster to test several nodes.
+Weakness: there is only one node and one worker. `docker compose up` has several.
 """
 
 from __future__ import annotations

@@ -26,15 +26,17 @@ class _Scopes(set[Any]):
 
 
 @cache
-def adapt(loop_class: type[Any]) -> None:
-    """Prepare anyio's cancel scopes for loops of this class, or make these loops refuse them."""
+def adapt(loop_class: type[Any]) -> type | None:
+    """Prepare anyio for loops of this class, or make these loops refuse it. Return the class of its cancel scopes."""
     try:
-        scope_class = import_module("anyio._backends._asyncio").CancelScope
+        module = import_module("anyio._backends._asyncio")
+        scope_class: type = module.CancelScope
+        _refuse_threads(module.backend_class, loop_class)
     except (ImportError, AttributeError) as error:  # workflows that do not use anyio must still run
         log.warning(
             "anyio_not_adapted: workflows cannot use the cancel scopes of this version of anyio: %s", error
         )
-        return
+        return None
     scope, names = scope_class(), ("_deliver_cancellation", "_child_scopes", "_host_task")
     try:
         check_library("anyio", has_private_names=all(hasattr(scope, name) for name in names))
@@ -42,6 +44,19 @@ def adapt(loop_class: type[Any]) -> None:
         _refuse_scopes(scope_class, loop_class, str(error))
     else:
         _order_cancellations(scope_class, loop_class)
+    return scope_class
+
+
+def _refuse_threads(backend: Any, loop_class: type[Any]) -> None:
+    """Raise RuntimeError in `anyio.to_thread`, whose result could never reach the loop."""
+    original = backend.run_sync_in_worker_thread
+
+    def run_in_thread(*args: Any, **kwargs: Any) -> Any:
+        if isinstance(events._get_running_loop(), loop_class):
+            raise RuntimeError("a workflow cannot run a function in a thread: make it async, or an activity")
+        return original(*args, **kwargs)
+
+    backend.run_sync_in_worker_thread = run_in_thread
 
 
 def _refuse_scopes(scope_class: Any, loop_class: type[Any], reason: str) -> None:

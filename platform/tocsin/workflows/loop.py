@@ -17,7 +17,6 @@ import asyncio
 import gc
 import logging
 import sys
-import threading
 import weakref
 from asyncio import events
 from collections import deque
@@ -76,13 +75,6 @@ class _Task(asyncio.Task[Any]):
         self.number, self.causes = number, loop.causes
         super().__init__(coro, loop=loop, **options)
 
-    def add_done_callback(self, callback: Callable[[Any], object], /, **options: Any) -> None:
-        # anyio ties a new thread to a task before it passes it work. Its result could never reach this loop.
-        if isinstance(getattr(callback, "__self__", None), threading.Thread):
-            callback(self)
-            raise RuntimeError("a workflow cannot run a function in a thread: make it async, or an activity")
-        super().add_done_callback(callback, **options)
-
     def __hash__(self) -> int:
         return self.number
 
@@ -129,16 +121,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self.now = 0.0  # epoch seconds
         self._cancel_rounds: dict[object, int] = {}  # by cancel scope of anyio, since the loop began to run
         self._postponed: list[asyncio.Handle] = []  # callbacks that wait until the loop has other work
-        self._scope_class: type | None = None
+        self._scope_class = anyio_support.adapt(WorkflowLoop)
         self.refusal = ""  # why this process cannot run the code
-        self._notice_anyio()
-
-    def _notice_anyio(self) -> None:
-        if self._scope_class is None and (
-            scope_class := getattr(sys.modules.get("anyio"), "CancelScope", None)
-        ):
-            self._scope_class = scope_class
-            anyio_support.adapt(WorkflowLoop)
 
     def run(self) -> None:
         """Run until all tasks wait. Raises RuntimeError if they never do, OutsideError with the `refusal`."""
@@ -254,7 +238,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         return False
 
     def get_task_factory(self) -> None:
-        self._notice_anyio()  # the workflow's code may have imported it just now
+        return None
 
     def is_running(self) -> bool:
         return True

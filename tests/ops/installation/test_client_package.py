@@ -18,7 +18,7 @@ from tests.support.paths import ROOT
 from tests.support.platform import Platform
 from tests.support.tools import uv
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 Run = Callable[..., subprocess.CompletedProcess[str]]
 ADVICE = "need the full package: uninstall tocsin-client, then install tocsin."
 APPLICATION, TEST, START = blocks(ROOT / "docs/reference/packages.md", "python")
@@ -99,18 +99,18 @@ def test_holiday_calendar_names_its_package(run: Run) -> None:
     )
 
 
-def test_celery_hook_parks_a_delayed_task(run: Run) -> None:
+def test_celery_hook_parks_a_delayed_task(run: Run, rabbitmq_vhost: str) -> None:
     code = """
-import celery, tocsin_track
-app = tocsin_track.delay(tocsin_track.track(celery.Celery(broker="memory://")))
+import sys, celery, tocsin_track
+app = tocsin_track.delay(tocsin_track.track(celery.Celery(broker=sys.argv[1])))
+app.conf.broker_transport_options = {"confirm_publish": True}
 app.send_task("remind", countdown=86_400)
-print(sorted(name for name, queue in app.connection().default_channel.queues.items() if queue.qsize()))
+print(b'"remind"' in app.connection().default_channel.basic_get("tocsin.delayed").body)
 """
-    result = run("python", "-c", code, PYTHONPATH=str(python_packages("celery")))
-    assert result.stdout == "['tocsin.delayed']\n", result.stderr
+    result = run("python", "-c", code, rabbitmq_vhost, PYTHONPATH=str(python_packages("celery")))
+    assert result.stdout == "True\n", result.stderr
 
 
-@pytest.mark.slow
 def test_files_equal_those_of_the_full_package(environment: Path, installed: Path) -> None:
     """Code that works with the light package works with the full one, also if both are installed."""
     with zipfile.ZipFile(next(environment.glob("*.whl"))) as wheel:

@@ -128,6 +128,5 @@ def test_lint_reports_threads_and_processes() -> None:
 def test_thread_in_a_library_is_refused() -> None:
     threads_before = set(threading.enumerate())
     assert "cannot run a function in a thread" in run(threaded.with_options(trusted=[__name__])).error
-    for thread in set(threading.enumerate()) - threads_before:
-        thread.join()
+    assert set(threading.enumerate()) <= threads_before
     assert anyio.run(anyio.to_thread.run_sync, abs, -1) == 1
