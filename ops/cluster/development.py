@@ -76,9 +76,10 @@ def check_tasks(cluster: Cluster) -> None:
         cluster.execute("api", "tocsin", "job", "run", job, "--wait")
     for job in ("hello", "container", "beat.count"):
         wait_for_success(cluster, job)
-    output = cluster.execute("api", "tocsin", "workflow", "start", "shop.order", "tea", "--wait")
-    if "250" not in output.split():
-        raise ClusterError(f"the workflow shop.order printed {output!r}")
+    start = "tocsin workflow start shop.order tea --wait -o name"
+    run = call_api(f"{cluster.api}/runs/{cluster.execute('api', *start.split()).strip()}")
+    if run["output"]["text"] != "250":
+        raise ClusterError(f"the workflow shop.order has the output {run['output']}")
     print("the workflow shop.order has returned 250", flush=True)
 
     def missing_in_flower() -> set[str]:
