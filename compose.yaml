@@ -160,6 +160,7 @@ services:
     environment:
       <<: *settings
       FLOWER_READ_ONLY: "True"
+      FLOWER_UNAUTHENTICATED_API: "true"
       FLOWER_TASKS_COLUMNS: name,uuid,state,kwargs,received,runtime,worker
     ports: ["127.0.0.1:${FLOWER_PORT:-5555}:5555"]
     healthcheck: {<<: *health, test: [CMD, healthy.py, "http://127.0.0.1:5555/healthcheck"]}

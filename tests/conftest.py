@@ -12,7 +12,7 @@ import sys
 import tempfile
 import uuid
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
@@ -133,8 +133,23 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         "engine" in fixtures and item.nodeid.startswith("tests/tasks/containers")
     ) or "kubernetes" in fixtures:
         item.add_marker(pytest.mark.root)
+    cases = item.get_closest_marker("ci_cases")
+    if cases and item.callspec.id not in cases.args:  # type: ignore[attr-defined]
+        item.add_marker(pytest.mark.long)
     if item.get_closest_marker("long") or item.get_closest_marker("image"):
         item.add_marker(pytest.mark.slow)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, Any, Any]:
+    """Refuse an ID in `ci_cases` that the test lacks: CI would silently lose that case."""
+    collected = yield
+    items = collected if isinstance(collected, list) else []
+    if items and (cases := items[0].get_closest_marker("ci_cases")):
+        ids = [item.callspec.id for item in items]
+        if unknown := set(cases.args) - set(ids):
+            pytest.fail(f"{items[0].originalname} has no case {min(unknown)!r}; its cases are {ids}", False)
+    return collected
 
 
 @pytest.hookimpl(trylast=True)

@@ -83,9 +83,8 @@ def check_tasks(cluster: Cluster) -> None:
     print("the workflow shop.order has returned 250", flush=True)
 
     def missing_in_flower() -> set[str]:
-        query = "draw=1&start=0&length=1000&search[value]=&order[0][column]=0&columns[0][data]=name&order[0][dir]=asc"
-        tasks = call_api(f"http://127.0.0.1:{cluster.ports['FLOWER_PORT']}/tasks/datatable?{query}")["data"]
-        return expected - {task["name"] for task in tasks if task["state"] == "SUCCESS"}
+        url = f"http://127.0.0.1:{cluster.ports['FLOWER_PORT']}/api/tasks?state=SUCCESS"
+        return expected - {task["name"] for task in call_api(url).values()}
 
     expected = {"tocsin.run.http", "tocsin.run.docker", "tocsin.run.workflow", "shop.count"}
     wait(PATIENCE, lambda: not missing_in_flower(), lambda: f"Flower lacks {missing_in_flower()}")

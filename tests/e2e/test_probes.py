@@ -171,3 +171,29 @@ def test_connected_worker_is_not_ready_until_it_consumes(monkeypatch: pytest.Mon
     assert readiness_problems(worker, app) == ["the worker has not started yet"]
     log_ready(app)
     assert readiness_problems(worker, app) == []
+
+
+@pytest.mark.slow
+def test_worker_with_a_broken_celery_app_is_not_ready_and_uses_no_attempt(
+    embedded_platform: Platform, tmp_path: Path
+) -> None:
+    platform, address = embedded_platform, f"127.0.0.1:{reserve_port()}"
+    app = (
+        f"import celery\napp = celery.Celery('shop', broker={platform.broker_url!r}, include=['shop_tasks'])"
+    )
+    (tmp_path / "shop_app.py").write_text(app)
+    (tmp_path / "shop_tasks.py").write_text("def broken(:")
+    env = {"TOCSIN_CELERY_APP": "shop_app", "PYTHONPATH": str(tmp_path)}
+    platform.node()
+    platform.worker(TOCSIN_METRICS=address, **env)
+    job = {"name": "close", "task": "shop.close", "retryPolicy": {"maxAttempts": 1}}
+    run = platform.trigger(platform.client.post("/jobs", json=job).json()["jobId"])
+
+    error = platform.wait(lambda: platform.run(run)["error"])
+    assert error.startswith("the worker cannot load its Celery app: SyntaxError")
+    assert "shop_tasks.py, line 1" in error
+    response = httpx.get(f"http://{address}/readyz", timeout=PATIENCE)
+    assert (response.status_code, response.text) == (503, f"{error}\n")
+
+    (tmp_path / "shop_tasks.py").write_text("")
+    assert platform.wait_for_end(run)["status"] == "succeeded"

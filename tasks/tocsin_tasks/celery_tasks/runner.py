@@ -127,6 +127,7 @@ class CeleryRunner(Runner):
         self._producers: Any = None
         self._loading = Lock()
         self._app: Celery | None = None
+        self._import_error = ""
         self._entries: BeatEntries | None = None
         self._missed = MissedTimes()
         # First time, last time, error; since the last success.
@@ -158,7 +159,9 @@ class CeleryRunner(Runner):
         return asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def problems(self) -> list[str]:
-        """Return that the Celery app's broker does not take messages, once that has lasted for some seconds."""
+        """Return that the Celery app cannot be imported, or that its broker has taken no messages for some seconds."""
+        if self._app is None and self._import_error:
+            return [self._import_error]
         first, last, error = self._failed or (0.0, 0.0, "")
         if last - first < _FAILING or clock.monotonic() - last > _FORGET:
             return []
@@ -305,10 +308,19 @@ class CeleryRunner(Runner):
         send(list(task.args), dict(task.kwargs), **options)
 
     def _loaded(self) -> tuple[Celery, BeatEntries | None]:
-        """Return the app with its modules, and its entries if it is the team's own. Used by several threads."""
+        """Return the app with its modules, and its entries if it is the team's own. Used by several threads.
+
+        Raises _OtherWorkerError if the import fails: the task can be sent after a corrected deployment.
+        """
         with self._loading:
             if self._app is None:
-                app = self._team_app or app_of(self._settings)
+                try:
+                    app = self._team_app or app_of(self._settings)
+                except Exception as error:
+                    self._import_error = (
+                        f"the worker cannot load its Celery app: {type(error).__name__}: {error}"
+                    )
+                    raise _OtherWorkerError(self._import_error) from error
                 self._entries = BeatEntries(app) if self._team_app or self._settings.celery_app else None
                 self._producers = producer_pool(app, _THREADS)
                 self._app = app
