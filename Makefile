@@ -4,13 +4,13 @@ VENV ?= .venv
 PYTHON ?= python3
 ARGS ?=
 PYTEST_ARGS ?=
-TEST_WORKERS ?= 4
 SEEDS ?= 20
 ITERATIONS ?= 1
 
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --no-compile --quiet --quiet --disable-pip-version-check --root-user-action=ignore
-PYTEST = $(BIN)/python -m pytest -n $(TEST_WORKERS) --no-loadscope-reorder
+# Each process starts its own servers. The slow tests wait more, so a fourth process pays off only for them.
+PYTEST = $(BIN)/python -m pytest --no-loadscope-reorder
 CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
@@ -33,10 +33,10 @@ dev: $(VENV)/.dev ## Start tocsin with everything it needs on this machine; ARGS
 install: $(VENV)/.test ## Make the virtual environment, with all that development needs
 
 test: services install lint ## Unpack missing servers, and test every feature on real services; PYTEST_ARGS="-k name", TEST_WORKERS=0 for one process
-	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
+	@$(PYTEST) -n $(or $(TEST_WORKERS),3) -m "not slow" $(PYTEST_ARGS)
 
-test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, the image, random sequences, further cases of each feature
-	@$(PYTEST) -m "slow and not long" $(PYTEST_ARGS)
+test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, the image, random sequences, further cases
+	@$(PYTEST) -n $(or $(TEST_WORKERS),4) -m "slow and not long" $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)

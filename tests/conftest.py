@@ -68,8 +68,8 @@ SERVICE_FIXTURES = frozenset({
     "broker_url", "dev", "engine", "kubernetes", "new_broker", "postgres_server", "private_broker", "rabbitmq_node", "receiver",
     "redis_url", "started_cluster", "zookeeper_ensemble", "zookeeper_server",
 })  # fmt: skip
-# The paths of each group run in one process, so that its Docker engine, browser, cluster or project starts once,
-# and the guards parse the source once.
+# The paths of each group run in one process, so that its Docker engine, browser, cluster, project or aged database
+# is prepared once, and the guards parse the source once.
 GROUPS = (
     ("tests/tasks/containers",),
     ("tests/api/console",),
@@ -80,6 +80,7 @@ GROUPS = (
         "tests/e2e/test_brokers.py", "tests/tasks/messages/test_consumer.py",
     ),
     ("tests/beatshard/celery_beat/django",),
+    ("tests/e2e/aged",),
     ("tests/guards", "tests/docs/test_quoted_messages.py"),
 )  # fmt: skip
 # The cases of these tests take up to minutes each, so any process may run one.

@@ -75,6 +75,8 @@ jobs:
           - long-celery-redis
           - long-celery-other
           - long-ops
+          - long-e2e
+          - long-interfaces
           - long-other
           - mutant
     steps:

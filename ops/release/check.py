@@ -36,6 +36,8 @@ LONG_STEPS = {
     "long-celery-redis": "beatshard and redis",
     "long-celery-other": "beatshard",
     "long-ops": "bench or installation or prometheus",
+    "long-e2e": "e2e",
+    "long-interfaces": "console or docs or cli",
     "long-other": "long",
 }
 _TESTS_FAILED = 1  # pytest's exit code when it has run all tests

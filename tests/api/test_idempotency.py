@@ -101,6 +101,7 @@ def test_old_key_is_free_again(api: Api) -> None:
     assert api.counts()["idempotency_keys"] == 2
 
 
+@pytest.mark.slow
 def test_keys_hold_across_shards(new_database: Callable[..., str]) -> None:
     urls = [new_database(), new_database()]
     settings = Settings(database_url=f"0-511={urls[0]},512-1023={urls[1]}")

@@ -49,6 +49,7 @@ def test_real_server_serves_jobs_and_runs(server: httpx.Client) -> None:
     assert server.get(f"/runs/{run.json()['runId']}?waitSec=0.2").status_code == 200
 
 
+@pytest.mark.slow
 def test_real_server_refuses_a_long_stream(server: httpx.Client) -> None:
     chunks = (b" " * 1000 for _ in range(100))
     answer = server.post("/jobs", content=chunks, headers={"content-type": "application/json"})
@@ -65,6 +66,7 @@ def test_wait_ends_without_the_run(server: httpx.Client) -> None:
     problem(server.get(f"/runs/{run['runId']}?waitSec=31"), 422, "validation", "?waitSec")
 
 
+@pytest.mark.slow
 def test_server_responds_to_open_requests_before_it_stops(server: httpx.Client, process: Process) -> None:
     server.post("/jobs", json={"name": "nightly", "task": TASK})
     run = server.post("/jobs/name:nightly/runs").json()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from urllib.parse import parse_qs
 
+import pytest
+
 from tests.cli.api_stub import ApiStub
 from tests.cli.conftest import Cli
 from tests.cli.samples import job, run
@@ -39,6 +41,7 @@ def test_chosen_jobs_are_paused_in_parts(api: ApiStub, cli: Cli) -> None:
     assert {(body["action"], body["reason"]) for body in bodies} == {("pause", "audit")}
 
 
+@pytest.mark.slow
 def test_batch_needs_a_confirmation_with_the_right_count(api: ApiStub, cli: Cli) -> None:
     listed(api, "a", "b")
     unconfirmed = cli("job", "delete", "--name", "*", api=api)

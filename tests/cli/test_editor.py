@@ -79,6 +79,7 @@ def test_text_rejected_by_the_server_is_kept(editor: Editor, api: ApiStub, cli: 
     assert "30 5 * * *" in kept(result.err).read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["no-such-editor", "'", "false", " "])
 def test_broken_editor_is_not_reported_as_a_bug(
     command: str, editor: Editor, api: ApiStub, cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

@@ -63,6 +63,7 @@ def test_lost_response_does_not_end_a_watch(api: ApiStub, cli: Cli) -> None:
     assert cli("run", "watch", RUN, "-o", "name", api=api).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -158,6 +159,7 @@ def test_unexpected_response_is_reported_as_a_bug_in_one_line(api: ApiStub, cli:
     assert "Traceback" not in result.err
 
 
+@pytest.mark.slow
 def test_ctrl_c_is_130(api: ApiStub) -> None:
     import signal
 

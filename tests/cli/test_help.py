@@ -40,6 +40,7 @@ def test_help_has_readable_values_and_no_old_spellings() -> None:
         assert not re.search(r"<\w+( range)?>|<=x|x>=|[\[\\]\[|\{[A-Z]+\}|--why|redrive|discard", text), text
 
 
+@pytest.mark.slow
 def test_commands_have_json_output() -> None:
     commands = {
         context.command_path.removeprefix("tocsin ")

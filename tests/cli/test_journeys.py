@@ -104,6 +104,7 @@ def test_commands_accept_short_ids(shared_platform: Platform, receiver: Receiver
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "code", "summary"), [("ok", 0, "3 succeeded, 0"), ("status/404", 1, "0 succeeded, 3")]
 )

@@ -77,6 +77,7 @@ def test_drained_workers_are_not_restarted_and_the_last_stops_the_supervisor(
     assert len(re.findall(READY, process.text())) == 2
 
 
+@pytest.mark.slow
 def test_none_outlives_a_parent_that_was_killed(two: Process) -> None:
     children = pids(two, 2)
     os.kill(two.pid, signal.SIGKILL)
@@ -97,6 +98,7 @@ def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str,
         assert "process_restarts_exhausted" in process.text()
 
 
+@pytest.mark.ci_cases("-2")
 @pytest.mark.slow
 @pytest.mark.parametrize("processes", ["1", "2"])
 @pytest.mark.parametrize("given", ["", "7"])

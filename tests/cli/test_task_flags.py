@@ -34,6 +34,7 @@ def test_every_kind_of_job_has_flags() -> None:
     assert set(KINDS) == set(JOB_KINDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", TASKS)
 def test_create_sends_the_task(flags: str, api: ApiStub, cli: Cli) -> None:
     api.answer("POST", "/jobs", 201, {"jobId": JOB_ID})
@@ -42,6 +43,7 @@ def test_create_sends_the_task(flags: str, api: ApiStub, cli: Cli) -> None:
     assert api.sent("POST")[0].body["task"] == job(schedule=None, task=TASKS[flags])["task"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "flags", "after"),
     [
@@ -61,6 +63,7 @@ def test_edit_changes_only_the_named_fields(before, flags: str, after, api: ApiS
     assert job(schedule=None, task=patched["task"])["task"] == job(schedule=None, task=after)["task"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "code", "message"),
     [
@@ -77,6 +80,7 @@ def test_errors_name_the_flag(flags: str, code: int, message: str, api: ApiStub,
     assert (result.code, message in result.err, api.requests) == (code, True, []), result.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "warning"),
     [

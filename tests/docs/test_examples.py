@@ -28,6 +28,7 @@ ENDINGS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("script", ENDINGS)
 def test_application_runs_with_one_command(script: str, tmp_path: Path) -> None:
     command = [sys.executable, ROOT / "examples" / script]

@@ -100,7 +100,7 @@ def test_links_and_anchors_of_the_site_exist(site: Path) -> None:
     assert dead == set()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_search_answers_the_questions_of_a_new_user(page: Page) -> None:
     page.goto("index.html")
     field = page.locator("input[role=combobox]")

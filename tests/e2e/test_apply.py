@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.platform import Platform
 
 MANY = 250
@@ -17,6 +19,7 @@ def jobs(count: int, timeout: str = "20m") -> str:
     )
 
 
+@pytest.mark.slow
 def test_set_of_jobs(platform: Platform, tmp_path: Path) -> None:
     file = tmp_path / "many.tocsin.yaml"
 

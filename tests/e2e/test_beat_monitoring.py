@@ -66,6 +66,7 @@ def monitored(tmp_path: Path, database_url: str) -> Iterator[Monitored]:
         yield project
 
 
+@pytest.mark.slow
 def test_monitoring_sees_the_tasks_and_only_the_team_s_workers(monitored: Monitored) -> None:
     monitored.worker()
     beat = monitored.beat()
@@ -120,7 +121,7 @@ def _memory(process: Process) -> int:
     return int(match[1])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_memory_at_rest_is_near_that_of_celery_beat(monitored: Monitored) -> None:
     processes = [
         monitored.celery("beat", *options, "-l", "INFO", fresh=True)

@@ -78,15 +78,9 @@ def outcome(function, *args):
         return "failed"
 
 
-@pytest.mark.parametrize(
-    "seeds",
-    [
-        range(8),
-        pytest.param(range(8, 80), marks=pytest.mark.slow),
-        pytest.param(range(80, 590), marks=pytest.mark.long),
-    ],
-    ids=lambda seeds: str(len(seeds)),
-)
+@pytest.mark.slow
+@pytest.mark.ci_cases("16")
+@pytest.mark.parametrize("seeds", [range(16), range(16, 590)], ids=lambda seeds: str(len(seeds)))
 def test_generated_canvases_agree_with_stock_celery(shop, seeds, monkeypatch):
     monkeypatch.setattr("celery._state._tls.current_app", shop.app)
     # Nothing waits for a result, so no subscription is needed that would outlive the server.
@@ -197,7 +191,7 @@ def test_job_is_not_sent_by_a_worker_with_another_app_or_of_another_team(shop, o
     assert ["'billing'" in record for record in shop.executions("job")] == [True]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_live_canvas_of_release_0_3_ends_after_the_upgrade(shop):
     path = f"{previous.unpack('f47f598e')['PYTHONPATH']}:{APPS}"
     old = shop.worker(**APP, TOCSIN_WORKFLOWS="canvas_shop", PYTHONPATH=path)

@@ -131,6 +131,7 @@ def consecutive(found: list[RunKey], step: int, again: set[RunKey], unsent: set[
     assert sorted(times) == list(range(min(times), max(times) + 1, step))
 
 
+@pytest.mark.ci_cases("rabbitmq")
 @pytest.mark.slow
 @pytest.mark.parametrize("project", ["rabbitmq", "redis"], indirect=True)
 def test_two_beats_share_an_apps_schedule_and_one_may_die(project: Project) -> None:

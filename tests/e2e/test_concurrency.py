@@ -145,7 +145,7 @@ def test_limit_holds_for_all_shards_together(
         assert max(call.at_once for call in receiver.requests()) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_busy_team_without_any_limit_holds_up_no_team_and_no_tier(
     platform: Platform, receiver: Receiver
 ) -> None:

@@ -23,7 +23,7 @@ def dead(platform: Platform, **query: Any) -> dict[str, Any]:
     return dict(answer.json())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_hundreds_run_again_each_once(platform: Platform, receiver: Receiver) -> None:
     """The target refuses the first call of each run. With a wrong count nothing happens."""
     platform.create("flaky", f"{receiver.url}/status/404?times=1", **ONCE)

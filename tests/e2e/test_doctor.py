@@ -637,13 +637,12 @@ def test_partitions_are_listed_by_node(
     assert re.search(r"^0-1023 +unowned +\S+ +\d +[4-6]", capsys.readouterr().out, re.MULTILINE)
 
 
-ONE_OF_EACH_PART = ("schema_newer", "entry_refused", "workers_lost", "broker_rights_missing")
-
-
-@pytest.mark.parametrize(
-    "code",
-    [pytest.param(code, marks=() if code in ONE_OF_EACH_PART else pytest.mark.slow) for code in FAULTS],
-)
+@pytest.mark.slow
+@pytest.mark.ci_cases(
+    "packages_overlap", "entry_refused", "database_unreachable", "schema_behind", "schema_newer", "days_missing",
+    "triggers_set_aside", "workers_lost", "broker_rights_missing",
+)  # fmt: skip
+@pytest.mark.parametrize("code", FAULTS)
 def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, doctor: Doctor) -> None:
     with FAULTS[code](cluster) as (env, word):
         findings = doctor(**env)
@@ -652,6 +651,7 @@ def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, 
     assert doctor() == []
 
 
+@pytest.mark.slow
 def test_pooler_without_a_direct_connection_is_reported(
     cluster: Cluster, doctor: Doctor, pgbouncer: PgBouncer
 ) -> None:
@@ -673,6 +673,7 @@ def test_containers_need_a_worker_with_an_engine(cluster: Cluster, doctor: Docto
     cluster.platform.client.delete("/jobs/name:boxed").raise_for_status()
 
 
+@pytest.mark.slow
 def test_total_outage_names_each_component(doctor: Doctor) -> None:
     away = {
         "TOCSIN_DATABASE_URL": f"postgresql://{NOWHERE}/none",

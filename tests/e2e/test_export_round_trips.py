@@ -134,6 +134,7 @@ def test_every_kind_of_task_has_a_job() -> None:
     assert {kind for job in JOBS.values() for kind in job["task"]} == Task.model_fields.keys()
 
 
+@pytest.mark.ci_cases("yaml")
 @pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_printed_job_applies_without_a_change(server: Server, form: str) -> None:
@@ -153,6 +154,7 @@ def test_printed_jobs_create_equal_jobs(server: Server, command: tuple[str, ...]
     assert [job_documents.document(server.get(name)) for name in JOBS] == before
 
 
+@pytest.mark.slow
 def test_response_as_a_patch_changes_no_workflow(server: Server) -> None:
     for name in (name for name in JOBS if name.startswith("workflow")):
         server.client.create_job(JOBS[name] | {"name": name})
@@ -174,6 +176,7 @@ def test_files_of_earlier_releases_add_no_limits(server: Server) -> None:
     assert server.limits() == ["timeout"]
 
 
+@pytest.mark.slow
 def test_value_changed_in_a_printed_file_is_a_limit(server: Server) -> None:
     server.apply(EARLIER_FILE.replace("5m", "2h"))
     assert server.limits() == ["timeout"]
@@ -184,6 +187,7 @@ def test_value_changed_in_a_printed_file_is_a_limit(server: Server) -> None:
     assert server.limits() == ["maxAttempts"]
 
 
+@pytest.mark.slow
 def test_defaults_of_a_file_are_no_limits(server: Server) -> None:
     for timeout, attempts in (("5s", 3), ("9s", 4)):
         defaults = f"defaults: {{timeout: {timeout}, retryPolicy: {{maxAttempts: {attempts}}}}}\n---\n"

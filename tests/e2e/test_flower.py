@@ -89,6 +89,7 @@ def test_flower_requires_the_password(flower: httpx.Client) -> None:
     assert refused.status_code in (403, 405), "read-only"
 
 
+@pytest.mark.slow
 def test_revocation_cancels_a_run_and_a_running_one_only_with_terminate(
     shared_platform: Platform, receiver: Receiver
 ) -> None:

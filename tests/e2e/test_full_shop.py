@@ -15,6 +15,7 @@ from tocsin import Client
 ENTRIES = "SELECT definition #>> '{task,celery,args,0}', paused FROM jobs WHERE name LIKE 'beat.%' AND deleted_at IS NULL"
 
 
+@pytest.mark.ci_cases("beatshard.DjangoScheduler")
 @pytest.mark.slow
 @pytest.mark.parametrize("scheduler", ["beatshard.Scheduler", "beatshard.DjangoScheduler"])
 def test_tasks_keep_their_queues_and_the_schedule_follows_the_live_beats(platform, new_database, scheduler):

@@ -35,6 +35,7 @@ def test_on_rabbitmq(platform: Platform, receiver: Receiver) -> None:
     check_a_job_runs_at_its_times(platform, receiver)
 
 
+@pytest.mark.slow
 def test_on_the_embedded_broker(embedded_platform: Platform, receiver: Receiver) -> None:
     check_a_job_runs_at_its_times(embedded_platform, receiver)
 
@@ -233,6 +234,7 @@ def test_nodes_share_the_partitions_and_take_over_from_a_dead_one(
     assert len(keys) == len(set(keys)), "a run was executed twice"
 
 
+@pytest.mark.ci_cases("postgres")
 @pytest.mark.slow
 def test_stopping_a_node_delays_no_run(platform: Platform, receiver: Receiver, coordinator: str) -> None:
     first = platform.node(TOCSIN_COORDINATOR=coordinator)

@@ -95,6 +95,7 @@ def served(platform: Platform) -> Platform:
     return platform
 
 
+@pytest.mark.ci_cases(RELEASES[-1])
 @pytest.mark.parametrize("release", RELEASES)
 def test_commands(served: Platform, receiver: Receiver, tmp_path: Path, release: str) -> None:
     old = OldRelease(served, tmp_path, release)
@@ -119,6 +120,7 @@ def test_commands(served: Platform, receiver: Receiver, tmp_path: Path, release:
     assert "T03:00:00" in results["explain"][1]
 
 
+@pytest.mark.ci_cases(RELEASES[-1])
 @pytest.mark.parametrize("release", RELEASES[1:])  # the first release has no client
 def test_python_client(served: Platform, receiver: Receiver, tmp_path: Path, release: str) -> None:
     assert OldRelease(served, tmp_path, release).run(PROGRAM, receiver.url) == [

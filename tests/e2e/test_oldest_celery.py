@@ -101,6 +101,7 @@ def test_replacement_of_celery_beat_and_a_tracked_app(
     assert ended == [("succeeded", None), ("failed", "LookupError: no such account")]
 
 
+@pytest.mark.long
 def test_messages_are_those_of_celery_beat(oldest: str) -> None:
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     tests = [

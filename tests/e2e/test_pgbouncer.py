@@ -141,6 +141,7 @@ def test_claiming_and_finishing(database_url: str, pooled_url: str) -> None:
             assert table.read(key) == "succeeded"
 
 
+@pytest.mark.slow
 def test_api_s_operations(pooled_url: str) -> None:
     with TestClient(create_app(Settings(database_url=pooled_url))) as http:
         made = http.post(
@@ -235,7 +236,7 @@ def test_with_a_direct_address_hints_arrive(
         assert run["latenessSec"] < 5
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_installation_that_only_has_a_pooler_in_session_mode(
     postgres_server: StockPostgres,
     new_database: Callable[..., str],

@@ -115,6 +115,7 @@ def env(shared_platform: Platform) -> dict[str, str]:
     return {"TOCSIN_API_PUBLIC_URL": str(shared_platform.client.base_url)}
 
 
+@pytest.mark.slow
 def test_target_reports_progress_and_extends_its_deadline(
     shared_platform: Platform, receiver: Receiver, env: dict[str, str]
 ) -> None:

@@ -62,6 +62,7 @@ def test_api_is_ready_with_a_newer_schema_only(database_url: str, distance: int,
         _check_schema(settings)  # celery beat starts as well
 
 
+@pytest.mark.slow
 def test_hanging_shard_does_not_hold_up_readiness(sharded: str, shard_urls: list[str]) -> None:
     with TestClient(create_app(Settings(database_url=sharded))) as http, connect(shard_urls[0]) as conn:
         with conn.transaction():

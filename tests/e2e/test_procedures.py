@@ -96,6 +96,7 @@ class Installation:
             workflow_load.judge(self.platform, job)
 
 
+@pytest.mark.long
 def test_new_shard_and_then_a_new_first_database(
     platform: Platform, receiver: Receiver, new_database: Callable[..., str]
 ) -> None:
@@ -184,6 +185,7 @@ def test_source_that_was_restored_to_before_its_move_is_found_and_repaired(
     databases.drop(backup)
 
 
+@pytest.mark.long
 def test_doctor_finds_a_target_that_is_not_named_or_was_restored_to_before_its_move(
     databases: Databases, database_url: str, new_database: Callable[..., str], rabbitmq_vhost: str
 ) -> None:

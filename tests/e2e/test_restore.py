@@ -196,7 +196,7 @@ def test_restored_database_resumes_from_its_restore_point(
         assert min(seen["forgotten"], seen["again"]) > 0, "nothing was lost: the test shows nothing"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_restore_new_standby_failover_and_restore_again(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:
@@ -296,7 +296,7 @@ def test_standby_takes_over_and_nothing_is_lost(
             check_each_second_ran_once(run["runId"] for run in runs)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_failover_behind_one_host_name_needs_no_restart(
     postgres: Archived, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:

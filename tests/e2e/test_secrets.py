@@ -163,7 +163,7 @@ def test_missing_secret_ends_the_attempt_with_its_name(platform: Platform, recei
 RUNS, SECRETS = 300, 100
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_operator_s_key_changes_while_hundreds_of_runs_use_the_secrets(
     platform: Platform, receiver: Receiver
 ) -> None:

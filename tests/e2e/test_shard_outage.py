@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 OUTAGE = 8  # seconds
 
 
+@pytest.mark.ci_cases("stop")
 @pytest.mark.parametrize("how", ["stop", "freeze"])
 def test_shard_that_is_away_costs_the_other_nothing(
     tmp_path: Path, rabbitmq_vhost: str, receiver: Receiver, how: str
@@ -51,6 +52,7 @@ def test_node_starts_without_one_of_its_shards(
         outage.wait(1, 2)
 
 
+@pytest.mark.long
 def test_with_zookeeper_the_first_shard_may_go_as_well(
     tmp_path: Path, rabbitmq_vhost: str, receiver: Receiver, zookeeper: str
 ) -> None:

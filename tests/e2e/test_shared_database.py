@@ -82,7 +82,8 @@ def test_each_missing_step_of_a_role_without_rights_is_named(new_database, comma
             conn.execute("DROP ROLE guest")
 
 
-@pytest.mark.parametrize("is_pooled", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_pooled", [False, True])
 def test_own_schema_next_to_an_application(
     is_pooled: bool, new_database, private_broker, receiver, command, request
 ) -> None:

@@ -172,7 +172,7 @@ def test_no_spans_are_sent_when_traces_are_off(
     assert "traceparent" not in receiver.requests()[0].headers
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_unreachable_collector_delays_no_run_and_is_logged_once(start: Start, receiver: Receiver) -> None:
     platform = start(TOCSIN_TRACES=f"http://127.0.0.1:{reserve_port()}", TOCSIN_TRACES_RATIO="1")
     job = platform.create("traced", f"{receiver.url}/ok")

@@ -19,6 +19,7 @@ def test_service_starts_without_sqlalchemy(module: str) -> None:
     assert done.stdout == "False\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [[], ["k" * 40]])
 def test_worker_imports_the_code_for_secrets_at_its_start_if_it_has_a_key(keys: list[str]) -> None:
     code = (

@@ -65,6 +65,7 @@ def test_workflow_waits_for_a_worker_whose_anyio_it_can_use(platform: Platform, 
     assert platform.client.get(f"/runs/{grouped}").json()["output"]["text"] == '"fetched"'
 
 
+@pytest.mark.slow
 def test_anyio_without_the_private_names_is_refused(tmp_path) -> None:
     (tmp_path / "flows.py").write_text(WORKFLOWS)
     code = """
@@ -79,6 +80,7 @@ testing.run(flows.grouped)
     )
 
 
+@pytest.mark.slow
 def test_old_holidays_refuses_only_schedules_with_a_calendar() -> None:
     code = """
 from tocsin import schedules

@@ -24,7 +24,7 @@ def _child(name: str) -> Process:
     return Process([sys.executable, "-c", _TAKES_MANY], cwd=ROOT, name=name)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_processes_side_by_side_are_never_given_the_same_port() -> None:
     with (
         _child("one") as first_child,

@@ -131,6 +131,7 @@ def _pytest(directory: Path) -> list[str]:
     return [sys.executable, "-m", "pytest", *options, str(directory)]
 
 
+@pytest.mark.ci_cases("9")
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_no_process_outlives_an_interrupted_pytest(number: signal.Signals, tmp_path: Path) -> None:
@@ -151,7 +152,7 @@ def test_it():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text((ROOT / "tests/conftest.py").read_text())
@@ -163,6 +164,7 @@ def test_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_path
         inner.wait_for_line(r"\d+ sleep 600")
 
 
+@pytest.mark.slow
 def test_process_is_seen_through_a_descriptor_that_select_does_not_know() -> None:
     held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     try:

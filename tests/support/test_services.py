@@ -81,7 +81,7 @@ def test_migrated_database_has_tables(database_url: str) -> None:
     assert row == (1,)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_killed_node_comes_back_with_its_messages(tmp_path: Path) -> None:
     with RabbitNode(tmp_path / "rabbitmq") as node:
         _publish(node.url, "kept")

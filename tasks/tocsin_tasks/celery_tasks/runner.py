@@ -159,7 +159,7 @@ class CeleryRunner(Runner):
         return asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def problems(self) -> list[str]:
-        """Return that the Celery app cannot be imported, or that its broker has taken no messages for some seconds."""
+        """Return that the Celery app cannot be imported, or that its broker has taken no messages for seconds."""
         if self._app is None and self._import_error:
             return [self._import_error]
         first, last, error = self._failed or (0.0, 0.0, "")

@@ -99,6 +99,7 @@ def test_rotated_key_is_fetched_without_a_restart(server: httpx.Client, provider
     problem(server.get("/whoami", headers=bearer(former + "x")), 401, "unauthenticated")
 
 
+@pytest.mark.ci_cases("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("known", [True, False])
 def test_hanging_provider_blocks_no_other_request(

@@ -98,6 +98,7 @@ def test_renewal_without_an_id_token_checks_the_groups(new_api: NewApi, provider
     assert COOKIE not in api.get("/ui/jobs").cookies
 
 
+@pytest.mark.slow
 def test_session_of_the_previous_release_is_renewed_by_another_process(
     new_api: NewApi, provider: OpenIdProvider
 ) -> None:
@@ -107,6 +108,7 @@ def test_session_of_the_previous_release_is_renewed_by_another_process(
     assert (response.status_code, response.cookies[COOKIE][:4]) == (200, session_tokens.PREFIX)
 
 
+@pytest.mark.slow
 def test_oversized_refresh_token_does_not_prevent_the_login(
     new_api: NewApi, provider: OpenIdProvider
 ) -> None:
@@ -115,6 +117,7 @@ def test_oversized_refresh_token_does_not_prevent_the_login(
     assert api.get("/ui/jobs").status_code == 200
 
 
+@pytest.mark.slow
 def test_error_of_the_provider_is_shown(new_api: NewApi) -> None:
     assert "invalid_client: the secret has expired" in log_in(new_api(oidc_client_secret="old")).text
 

@@ -59,6 +59,7 @@ def test_coming_hours_are_shaded_within_the_week_and_link_to_their_jobs(api: Api
     assert api.http.get("/ui/calendar/hour?from=0001-01-01&to=x").status_code == 200
 
 
+@pytest.mark.slow
 def test_past_hours_count_and_link_their_runs(api: Api, monkeypatch) -> None:
     job = api.job()["jobId"]
     start = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) - timedelta(days=9)

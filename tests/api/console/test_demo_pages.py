@@ -82,11 +82,15 @@ def test_front_page_shows_every_kind_of_trouble(console: Console) -> None:
 
 
 @pytest.mark.slow
-def test_pages_are_accessible_and_fit_a_narrow_screen(console: Console, places: list[str]) -> None:
+@pytest.mark.ci_cases("0")
+@pytest.mark.parametrize("quarter", range(4))
+def test_pages_are_accessible_and_fit_a_narrow_screen(
+    console: Console, places: list[str], quarter: int
+) -> None:
     faults = {"login": accessibility_faults(console.open(role=None))}
     page = console.open()
     page.add_init_script(_HIDDEN)
-    for place in places:
+    for place in places[quarter::4]:
         page.goto(console.url + place)
         faults[place] = accessibility_faults(page)
     assert {place: page_faults for place, page_faults in faults.items() if page_faults} == {}
@@ -124,7 +128,7 @@ def test_activity_has_its_name_and_links_to_its_workflow(console: Console) -> No
     assert page.url.endswith(workflow)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_screenshots_of_the_manual_are_made(console: Console, tmp_path) -> None:
     images = ROOT / "docs" / "images"
     folder = images if os.environ.get("UPDATE_SCREENSHOTS") else tmp_path

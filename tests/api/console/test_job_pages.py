@@ -187,6 +187,7 @@ def test_example_of_a_new_job_is_valid_and_has_a_page(database_url: str, tmp_pat
     assert f'<span class="kind">{kind}</span> <code>' in page.text
 
 
+@pytest.mark.slow
 def test_deletion_cancels_unfinished_runs_only_on_request(api: Api) -> None:
     for name, form in (("kept", {}), ("cancelled", {"runs": "cancel"})):
         run = api.http.post(f"/jobs/{api.job(name)['jobId']}/runs").json()["runId"]

@@ -43,6 +43,7 @@ def _dismiss_failures(console: Console) -> None:
     assert client.post("/dead-letters/discard", json={"filter": {}, "expect": count}).status_code == 200
 
 
+@pytest.mark.ci_cases("keyboard")
 @pytest.mark.slow
 @pytest.mark.parametrize("device", ["mouse", "keyboard"])
 def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: str) -> None:
@@ -185,7 +186,7 @@ def test_retry_by_cause_retries_only_failures_with_that_cause(console: Console) 
     assert not console.platform.run(late)["redriven"], slow
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_400_failures_are_retried_from_the_front_page(console: Console) -> None:
     name, _ = console.job("/ok")
     database = console.platform.database

@@ -248,6 +248,7 @@ def test_job_that_no_node_fires_is_reported(api: Api) -> None:
     assert "Runs are not being started" in api.http.get("/ui/").text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("few_jobs", [0, 10], ids=["large team", "small team"])
 def test_hours_count_the_runs_of_the_team_or_none(api: Api, monkeypatch, few_jobs: int) -> None:
     monkeypatch.setattr(recent, "FEW_JOBS", few_jobs)

@@ -25,7 +25,7 @@ def places(console: Console) -> tuple[str, ...]:
     return (*PLACES, f"runs/{failed}", f"runs/{workflow}", f"jobs/{job}", f"jobs/{job}/edit")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_eight_tabs_load_and_follow_changes(console: Console) -> None:
     """HTTP/1.1 allows a browser six connections to a host: no tab may keep one."""
     name, job = console.job("/ok")
@@ -104,6 +104,7 @@ def test_page_warns_while_the_server_fails(console: Console) -> None:
     expect(page.get_by_role("alert")).to_have_count(0)
 
 
+@pytest.mark.ci_cases("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("strips", [True, False])
 def test_console_works_under_a_path_of_a_gateway(

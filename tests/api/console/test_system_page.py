@@ -27,7 +27,7 @@ def start(console: Console, workflow: str, *args: object) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.slow  # starts another worker
+@pytest.mark.long
 def test_workflow_shows_its_activities_takes_messages_and_is_reset_before_a_failure(
     console: Console,
 ) -> None:

@@ -94,7 +94,7 @@ def test_stale_button_leads_to_the_newer_run(console: Console, failed: tuple[str
     expect(page.get_by_text("the workflow was already continued")).to_be_visible()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_finished_work_inside_a_failed_child_is_counted(
     console: Console, start: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,7 +119,7 @@ def test_finished_work_inside_a_failed_child_is_counted(
     expect(page.get_by_role("row", name="workflows.stuck.import_row")).to_contain_text("1")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_terminated_workflow_is_named_so_and_can_be_continued(console: Console, start: Start) -> None:
     name, run = start("approve", "invoice-11")
     _described(console, run, "stacks")
@@ -144,7 +144,7 @@ def test_stream_grows_on_the_open_page(console: Console, worker: None) -> None:
     client.delete(f"/jobs/name:{name}?runs=cancel")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_starting_over_asks_first(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")
@@ -240,7 +240,7 @@ def test_failing_activity_is_shown_with_its_traceback(console: Console, start: S
     console.platform.wait(lambda: _spans(console, run) == [("activity", "cancelled")])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_console_command_line_and_client_end_a_backoff(
     console: Console, start: Start, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -332,7 +332,7 @@ def test_failure_in_a_child_shows_the_line_of_its_activity(console: Console, sta
     expect(page.locator("pre.output").first).to_contain_text('raise PermanentError("row 450 has no price")')
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_parent_and_child_link_to_each_other(console: Console, start: Start) -> None:
     name, run = start("purchase", "invoice-9")
     _described(console, f"{name}/approval", "stacks")
@@ -343,7 +343,7 @@ def test_parent_and_child_link_to_each_other(console: Console, start: Start) -> 
     expect(page).to_have_url(re.compile(run))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_equal_activities_are_folded_and_a_reset_counts_what_it_repeats(
     console: Console, start: Start
 ) -> None:
@@ -358,6 +358,7 @@ def test_equal_activities_are_folded_and_a_reset_counts_what_it_repeats(
     expect(page.get_by_role("row", name="workflows.stuck.import_row")).to_contain_text("49")
 
 
+@pytest.mark.slow
 def test_workflow_is_started_from_the_form(console: Console, start: Start) -> None:
     name, run = start("approve", "invoice-10")
     page = console.open(f"runs/{run}")
@@ -415,7 +416,7 @@ def test_bulk_retry_continues_workflows(console: Console, failed: tuple[str, str
     assert _charges(console, order) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_notification_of_an_old_workflow_leads_to_the_line_and_the_repair(
     console: Console, worker: None
 ) -> None:

@@ -61,6 +61,7 @@ def test_problems_of_operations_are_known() -> None:
     assert {code for operation in OPERATIONS for code in operation.problems} <= set(TYPES)
 
 
+@pytest.mark.slow
 def test_documents_are_served_without_foreign_hosts(api: Api) -> None:
     assert api.http.get("/openapi.json").json() == json.loads(json.dumps(document()))
     assert api.http.get("/v1/openapi.json").content == api.http.get("/openapi.json").content
@@ -71,6 +72,7 @@ def test_documents_are_served_without_foreign_hosts(api: Api) -> None:
         assert operation.path in page
 
 
+@pytest.mark.slow
 def test_responses_match_their_schemas(api: Api) -> None:
     job = api.job(schedule={"cron": "0 2 * * *", "jitter": "30s"})
     run = api.http.post("/jobs/name:nightly/runs").json()

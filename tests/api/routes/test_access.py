@@ -207,6 +207,7 @@ def test_operators_have_read_only_access_to_other_teams(teams: Teams) -> None:
     problem(teams.http.get("/jobs", headers=stranger), 403, "forbidden")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.EDITOR])
 def test_only_old_tokens_of_the_operators_team_read_other_teams_without_a_grant(teams: Teams, role) -> None:
     problem(

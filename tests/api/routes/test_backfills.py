@@ -112,6 +112,7 @@ def test_time_older_than_the_history_runs_now_with_its_original_time(world: Worl
     assert world.step() == 0
 
 
+@pytest.mark.slow
 def test_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> None:
     job, times = hourly(world, 3)
     backfill = start(world, job, times, max=1)
@@ -143,6 +144,7 @@ def test_runs_on_time_are_neither_skipped_nor_held_up(world: World) -> None:
     assert world.step() == 1 + 3
 
 
+@pytest.mark.slow
 def test_ten_consecutive_failures_pause_the_backfill(world: World) -> None:
     job, times = hourly(world, 12)
     world.change(job, retryPolicy={"maxAttempts": 1})
@@ -156,6 +158,7 @@ def test_ten_consecutive_failures_pause_the_backfill(world: World) -> None:
     assert world.step() == 2
 
 
+@pytest.mark.slow
 def test_after_a_cancellation_nothing_of_it_runs(world: World) -> None:
     job, times = hourly(world, 9)
     backfill = start(world, job, times, max=3)
@@ -242,6 +245,7 @@ def test_present_day_counts_until_now(world: World) -> None:
     assert refused.json()["errors"][0]["code"] == "future"
 
 
+@pytest.mark.slow
 def test_backfills_belong_to_a_team_and_teams_take_turns(
     world: World, other: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,6 +260,7 @@ def test_backfills_belong_to_a_team_and_teams_take_turns(
     assert their_id in map(format_backfill_id, next_ids)
 
 
+@pytest.mark.slow
 def test_backfill_yields_only_to_runs_that_wait_for_the_limit_of_its_team(world: World, other: Api) -> None:
     concurrency, their_world = {"key": "db", "max": 5}, World(other)
     their_world.due(concurrency=concurrency)

@@ -522,6 +522,7 @@ def settings_with_tokens(database_url: str) -> Iterator[Settings]:
     engine_for(database_url).dispose()
 
 
+@pytest.mark.slow
 def test_only_admins_see_who_paused_a_job(settings_with_tokens: Settings) -> None:
     def header(role: Role) -> dict[str, str]:
         _, text = transactions.run(
@@ -540,6 +541,7 @@ def test_only_admins_see_who_paused_a_job(settings_with_tokens: Settings) -> Non
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_explanation_ignores_a_job_of_the_same_name_in_another_team(api: Api, other: Api) -> None:
     name = colliding_name("nightly")
     path = f"/jobs/name:{name}"

@@ -119,6 +119,7 @@ def test_failing_jobs_have_an_unresolved_failure_and_no_later_success(api: Api, 
     assert result(api.http, state="failing")["complete"] is False
 
 
+@pytest.mark.slow
 def test_search_without_an_index_reports_that_it_omits_older_jobs(api: Api, monkeypatch) -> None:
     monkeypatch.setattr(search, "MAX_SCANNED_JOBS", 1)
     monkeypatch.setattr(search, "MAX_UNINDEXED_JOBS", 2)
@@ -132,6 +133,7 @@ def test_search_without_an_index_reports_that_it_omits_older_jobs(api: Api, monk
     assert "Only the newest jobs were searched" in api.http.get("/ui/search?q=ma").text
 
 
+@pytest.mark.slow
 def test_only_a_search_for_a_part_of_a_name_ignores_case(api: Api) -> None:
     api.http.post(f"/jobs/{api.job('Shop-a')['jobId']}/runs").raise_for_status()
     for path in ("/jobs", "/runs"):

@@ -107,6 +107,7 @@ def test_unchanged_document_writes_nothing(api: Api) -> None:
     assert api.rows("SELECT xmin::text, version FROM jobs") == before
 
 
+@pytest.mark.slow
 def test_pause_and_resume_are_idempotent(api: Api) -> None:
     api.job(schedule="@hourly")
     paused = api.http.post("/jobs/name:nightly/pause", json={"reason": "migration"}).json()
@@ -161,6 +162,7 @@ def test_lists_are_newest_first_filtered_and_paged(api: Api) -> None:
     assert len(names("limit=1000")) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "prefix", "expected"),
     [

@@ -225,6 +225,7 @@ def test_limits_apply_after_the_wait_and_two_nodes_start_one_run(pipeline: Pipel
     assert pipeline.run("load", 3)["status"] == "queued"
 
 
+@pytest.mark.slow
 def test_refusals(pipeline: Pipeline) -> None:
     http = pipeline.api.http
     pipeline.job("extract", [2])
@@ -254,6 +255,7 @@ def test_refusals(pipeline: Pipeline) -> None:
     assert "after" not in http.get("/jobs/name:load").json()
 
 
+@pytest.mark.slow
 def test_apply_removes_a_job_only_if_no_other_runs_after_it(pipeline: Pipeline) -> None:
     http = pipeline.api.http
     for name, after in (("extract", None), ("load", "extract"), ("report", "load")):
@@ -281,6 +283,7 @@ def _body(upstreams: Any) -> str:
     return fill_body("{{ upstream.extract.output }}", {each["job"]: each for each in upstreams or ()}, str)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "truncated"), [(1001, False), (1001, True), (4096, False), (4097, False)])
 def test_output_is_passed_on_whole_or_refused(api: Api, size: int, truncated: bool) -> None:
     world = World(api)
@@ -302,6 +305,7 @@ def test_output_is_passed_on_whole_or_refused(api: Api, size: int, truncated: bo
             _body(claimed.upstreams)
 
 
+@pytest.mark.slow
 def test_backfills_and_retries_get_the_output_of_their_period(pipeline: Pipeline, api: Api) -> None:
     world = World(api)
     pipeline.owned = world.owned
@@ -343,6 +347,7 @@ def test_dependencies_stay_within_a_team(api: Api, other: Api) -> None:
     problem(other.http.delete(f"/jobs/name:{extract}"), 409, "job_in_use")
 
 
+@pytest.mark.slow
 def test_run_waits_for_the_upstream_job_of_its_own_team(pipeline: Pipeline, other: Api) -> None:
     extract, load = colliding_name("extract"), colliding_name("load")
     pipeline.job(extract, [1])

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+import pytest
+
 from tests.support.api import Api, problem
 from tocsin.clock import now
 
@@ -60,6 +62,7 @@ def test_edit_ends_the_gap_of_an_excluded_day(api: Api) -> None:
     assert moment - timedelta(minutes=1) < last <= now()
 
 
+@pytest.mark.slow
 def test_refusals_name_the_field(api: Api) -> None:
     def refused(schedule: object) -> dict[str, str]:
         answer = api.http.post(

@@ -66,6 +66,7 @@ def test_hourly_backfill_of_a_year_needs_a_tenth_of_the_budget(
     assert answer.json()["total"] == 252 * 24
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "url",
     [
@@ -114,6 +115,7 @@ def test_relative_times_are_in_the_zone_of_the_job(api: Api) -> None:
     assert backfill.json()["times"][0]["nominalTime"] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "pointer"),
     [

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 
+import pytest
+
 from tests.support.api import Api, problem
 from tests.support.run_rows import ended
 from tocsin.ids import parse_run_id
@@ -38,6 +40,7 @@ def test_log_lines_are_returned_once_in_order_after_a_cursor(api: Api) -> None:
     problem(api.http.get(f"{path}?after=x"), 400, "bad_cursor")
 
 
+@pytest.mark.slow
 def test_events_for_browsers_and_for_programs(api: Api) -> None:
     run = ended(api, output=b"one\ntwo", output_type="text/plain")
     answer = api.http.get(f"/runs/{run}/events", headers={"last-event-id": "1.1"})

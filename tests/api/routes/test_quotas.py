@@ -155,6 +155,7 @@ def new_jobs(*names: str) -> list[dict[str, object]]:
     return [{"job": job(name)} for name in names]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ["jobs", "bulk", "apply", "secrets"])
 def test_concurrent_requests_share_the_quota(api: Api, database_url: str, route: str) -> None:
     http, table = api("jobs: 1, secrets: 1"), "secrets" if route == "secrets" else "jobs"
@@ -191,6 +192,7 @@ def test_only_the_removal_of_a_counted_job_makes_room(api: Api) -> None:
         problem(http.post(path, json=body), 409, "quota_exceeded")
 
 
+@pytest.mark.slow
 def test_job_is_renamed_across_shards_at_the_quota(api: Api, sharded: str) -> None:
     http, names = api("jobs: 1", sharded), [f"job-{n}" for n in range(20)]
     low, *_, high = sorted(names, key=lambda name: partition_of_name("default", name))

@@ -232,6 +232,7 @@ def test_search_and_batches_ignore_the_runs_of_other_teams(api: Api, other: Api)
     assert (found(api, "status=cancelled"), found(other, "status=cancelled")) == ([own_run], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_slow", [False, True])
 def test_event_streams_of_different_teams_share_no_reader(
     api: Api, other: Api, settings: Settings, monkeypatch: pytest.MonkeyPatch, is_slow: bool
@@ -257,6 +258,7 @@ def test_event_streams_of_different_teams_share_no_reader(
     assert [changes(team, positions[team])[0] for team in TEAMS] == run_ids
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_start_hidden", [False, True])
 def test_events_wait_for_a_change_that_commits_late(
     api: Api, runs: list[str], monkeypatch: pytest.MonkeyPatch, is_start_hidden: bool

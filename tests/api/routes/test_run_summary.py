@@ -125,6 +125,7 @@ def test_session_is_a_cookie_without_a_path(api: Api) -> None:
     problem(api.http.post("/session", json={"token": "a\r\nset-cookie: b"}), 422, "validation", "#/token")
 
 
+@pytest.mark.slow
 def test_console_can_be_off_and_be_framed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     from starlette.testclient import TestClient
 

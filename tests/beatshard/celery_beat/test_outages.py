@@ -101,6 +101,7 @@ def test_restart_of_the_broker(tmp_path: Path, database_url: str) -> None:
         assert team.report("restart of RabbitMQ") == []
 
 
+@pytest.mark.long
 def test_redis_that_is_silent(database_url: str) -> None:
     with EmbeddedBroker() as broker:
         team = Team(broker.url)

@@ -205,6 +205,7 @@ def test_node_stops_trusting_its_claims_before_the_lease_ends(harness: Harness) 
     assert member.held() == ALL, "a renewal that comes in time restores them"
 
 
+@pytest.mark.slow
 def test_leaving_releases_all_partitions_immediately(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     settle(first, second)
@@ -215,6 +216,7 @@ def test_leaving_releases_all_partitions_immediately(harness: Harness) -> None:
     assert second.held() == ALL
 
 
+@pytest.mark.slow
 def test_unreachable_service_is_reported(harness: Harness) -> None:
     member = harness.unreachable()
     with pytest.raises(CoordinationError):
@@ -247,6 +249,7 @@ def test_no_partition_is_ever_held_twice(harness: Harness, seed: int) -> None:
     assert not any(m.surplus() for m in members)
 
 
+@pytest.mark.slow
 def test_member_that_left_can_probe_and_rejoin(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     settle(first, second)

@@ -200,6 +200,7 @@ def test_two_that_join_in_the_same_moment_share(zookeeper: str, make: Make) -> N
     drive(members, settled(members))
 
 
+@pytest.mark.slow
 def test_join_moves_only_the_new_members_share(zookeeper: str, make: Make) -> None:
     members = [make(zookeeper) for _ in range(3)]
     drive(members, settled(members))
@@ -246,6 +247,7 @@ def test_lost_ensemble_empties_held(zookeeper_ensemble: Ensemble, make: Make) ->
     print("kept their identities:", {member.node_id for member in members} == names)
 
 
+@pytest.mark.ci_cases("killed")
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["killed", "stopped"])
 def test_members_continue_after_the_leader_fails(
@@ -261,6 +263,7 @@ def test_members_continue_after_the_leader_fails(
     print(f"leader {fault}: everything has an owner again after {monotonic() - begin:.2f} s")
 
 
+@pytest.mark.slow
 def test_silent_network_is_noticed_by_the_clock_and_then_cut(
     zookeeper_server: ZooKeeperServer, make: Make
 ) -> None:
@@ -284,6 +287,7 @@ def test_silent_network_is_noticed_by_the_clock_and_then_cut(
         assert member.node_id == name, "it came back in time"
 
 
+@pytest.mark.slow
 def test_silent_server_does_not_cost_the_session(zookeeper_server: ZooKeeperServer, make: Make) -> None:
     with Relay(zookeeper_server.port) as relay:
         member = make(f"zookeeper://127.0.0.1:{relay.port}/mute", lease=12.0)
@@ -411,6 +415,7 @@ def process(coordinator: str, lease: float) -> Process:
 LEASE = 2.0
 
 
+@pytest.mark.slow
 def test_killed_process_is_replaced_when_its_session_ends(zookeeper: str, make: Make) -> None:
     with process(zookeeper, LEASE) as killed:
         killed.wait_for_line(r"held 1024 at")
@@ -424,6 +429,7 @@ def test_killed_process_is_replaced_when_its_session_ends(zookeeper: str, make: 
         print(f"kill -9: everything has an owner after {took:.2f} s, session {LEASE} s")
 
 
+@pytest.mark.slow
 def test_process_stopped_past_its_session_holds_nothing_when_it_wakes(zookeeper: str, make: Make) -> None:
     with process(zookeeper, LEASE) as stopped:
         first = stopped.wait_for_line(r"held 1024 at (\S+) node (\S+)")

@@ -226,6 +226,7 @@ def test_chord_member_that_outlasts_the_results_causes_a_warning(shop: Shop, red
     assert "raise result_expires" in caplog.text
 
 
+@pytest.mark.slow
 def test_revocations_without_the_hook_and_by_stamp_cancel_tasks(shop: Shop):
     tasks = [shop.app.tasks["same"].s(number).set(countdown=DAY) for number in range(4)]
     for task, order in zip(tasks, ([1, 2], 3, 4, 5), strict=True):

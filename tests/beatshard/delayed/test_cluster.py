@@ -12,7 +12,7 @@ from tests.beatshard.delayed.conftest import DAY, SIGNAL, Shop
 from tests.support.platform import Platform
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_task_waits_while_the_server_of_its_classic_queue_is_down(rabbitmq_cluster, database_url):
     survivor, home, _ = rabbitmq_cluster.nodes
     vhost = f"delayed-{uuid.uuid4().hex[:8]}"

@@ -64,6 +64,7 @@ def test_tasks_of_another_team_are_invisible(shop: Shop):
     assert shop.client.change_delayed_tasks("cancel", [task_id]).unchanged == {task_id: None}
 
 
+@pytest.mark.ci_cases("rabbitmq")
 @pytest.mark.slow
 def test_cancel_send_and_move(shop: Shop):
     cancelled, sent, moved, expiring = park(shop, DAY, DAY, DAY, 2 * DAY, expires=3 * DAY)
@@ -103,7 +104,7 @@ def test_selection_must_be_explicit(shop: Shop):
     assert shop.statuses(task_id) == ["waiting"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @only_redis
 def test_filter_changes_more_tasks_than_one_request(shop: Shop):
     (task_id,) = park(shop, DAY, name=shop.queue)
@@ -166,6 +167,7 @@ def test_task_without_a_queue_fails_without_affecting_others_and_can_be_resent(s
     assert [message.headers["id"] for message in shop.take(1)] == [lost]
 
 
+@pytest.mark.slow
 @only_rabbitmq
 def test_full_queue_postpones_its_task(shop: Shop):
     queue = Queue(shop.queue, queue_arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -196,6 +198,7 @@ def test_full_queue_postpones_its_task(shop: Shop):
     }
 
 
+@pytest.mark.slow
 def test_unreadable_messages_become_dead_messages(shop: Shop):
     with shop.app.producer_or_acquire() as producer:
         producer.publish(f"no envelope {shop.queue}", routing_key="tocsin.delayed")
@@ -210,6 +213,7 @@ def test_unreadable_messages_become_dead_messages(shop: Shop):
     assert (again["text"], again["messageId"] != message["messageId"]) == (message["text"], True)
 
 
+@pytest.mark.slow
 @only_redis
 def test_mistakes_are_refused(shop: Shop):
     with pytest.raises(ValueError, match="not a valid team"):
@@ -226,13 +230,14 @@ def test_mistakes_are_refused(shop: Shop):
     assert "queues without workers" not in report
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_return_without_a_node_fails(own_shop: Shop):
     own_shop.app.send_task("same", countdown=DAY)
     returned = tocsin(own_shop, "return", "--yes")
     assert (returned.code, "not sent: 1 task; start a node" in returned.err) == (1, True)
 
 
+@pytest.mark.slow
 def test_return_hands_all_tasks_to_celery_and_retention_empties_the_tables(own_shop: Shop):
     shop = own_shop
     task_ids = [shop.app.send_task("same", countdown=DAY).id for _ in range(30)]

@@ -77,6 +77,7 @@ def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
     assert (statuses[later], statuses[revoked]) == ("waiting", "cancelled")
 
 
+@pytest.mark.ci_cases("redis")
 @pytest.mark.slow
 def test_revocation_behind_a_backlog_stops_a_task_that_is_due(own_shop: Shop):
     shop = own_shop
@@ -286,6 +287,7 @@ def test_task_runs_once_past_the_timeouts_of_the_broker(request, kind, database_
         assert runs[None] > 1 if kind == "redis" else lost_channel[None]
 
 
+@pytest.mark.ci_cases("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_following", [True, False])
 def test_tasks_are_sent_after_a_failover_of_redis(database_url: str, is_following: bool):

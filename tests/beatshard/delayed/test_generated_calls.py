@@ -74,13 +74,8 @@ def compare(shop: Shop, other_broker: str, seed: int, python: Path | str, env: d
     assert (runs["stock"] - runs["hooked"], runs["hooked"] - runs["stock"]) == ({}, {})
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(1, marks=pytest.mark.slow),
-        *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 10)),
-    ],
-)
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 10))
 def test_same_tasks_arrive_with_and_without_the_hook(shop: Shop, other_broker: str, seed: int) -> None:
     compare(shop, other_broker, seed, sys.executable, {"PYTHONPATH": str(ROOT / "track")})
 

@@ -27,6 +27,7 @@ def cancelled_queues(shop: Shop) -> set[str]:
     return {queue for (queue,) in shop.platform.database.execute(statement, [f"{shop.queue}%"])}
 
 
+@pytest.mark.slow
 @only_redis
 @pytest.mark.parametrize("way", ["id", "later id", "stamp"])
 def test_revocation_reaches_only_its_team_and_its_app(shop: Shop, way: str) -> None:

@@ -340,6 +340,7 @@ def test_leaving_waits_only_for_this_shard(stage: Stage, monkeypatch: pytest.Mon
     assert stage.watermark(job)[1] is not None, "what was confirmed is remembered before leaving"
 
 
+@pytest.mark.slow
 def test_node_that_stops_inside_a_transaction_does_not_hold_its_partitions(stage: Stage) -> None:
     """As under SIGSTOP: its locks must fall before a takeover has waited long."""
     job = stage.bench.job()

@@ -42,6 +42,7 @@ def first_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publisher_module, "randrange", lambda _: 0)
 
 
+@pytest.mark.long
 def test_broker_that_restarts_or_dies_and_comes_back(own_node: RabbitNode) -> None:
     batches = [some_runs(300) for _ in range(3)]
     with publishing(own_node.url) as publisher:
@@ -57,6 +58,7 @@ def test_broker_that_restarts_or_dies_and_comes_back(own_node: RabbitNode) -> No
     assert set(arrived(own_node.url)) == {run.run_id for batch in batches for run in batch}
 
 
+@pytest.mark.long
 def test_paused_broker_is_abandoned_after_the_confirm_timeout(own_node: RabbitNode) -> None:
     runs = some_runs(300)
     with listening() as log_lines, publishing(own_node.url, confirm_timeout=1) as publisher:
@@ -71,6 +73,7 @@ def test_paused_broker_is_abandoned_after_the_confirm_timeout(own_node: RabbitNo
     assert set(arrived(own_node.url)) == {run.run_id for run in runs}
 
 
+@pytest.mark.long
 def test_broker_of_the_connection_is_killed_amid_a_burst(rabbitmq_cluster: RabbitCluster, vhost: str) -> None:
     runs = some_runs(2000)
     with (
@@ -88,6 +91,7 @@ def test_broker_of_the_connection_is_killed_amid_a_burst(rabbitmq_cluster: Rabbi
     assert {run.run_id for run in runs} <= set(arrived(other.url_of(vhost)))
 
 
+@pytest.mark.ci_cases("True")
 @pytest.mark.usefixtures("first_first")
 @pytest.mark.parametrize("busy", [True, False])
 def test_broker_that_goes_silent_is_noticed_in_time(

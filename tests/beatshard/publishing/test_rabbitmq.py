@@ -138,6 +138,7 @@ def test_queue_declared_with_other_arguments_is_used_unchanged(
     assert publisher.counts.failures == 0
 
 
+@pytest.mark.slow
 def test_pools_and_slots_have_queues_of_their_own(rabbitmq_vhost: str) -> None:
     default_runs, billing_runs = some_runs(100), some_runs(100, pool="billing")
     with publishing(rabbitmq_vhost, spread=3) as publisher:

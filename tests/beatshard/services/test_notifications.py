@@ -277,6 +277,7 @@ def execute_last_run(team: Team, channel: UUID, task: dict[str, Any], server: Ma
     return asyncio.run(NoticeRunner(settings, None).run(begun(claimed)))  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_only_the_deferred_recipient_is_retried(team: Team) -> None:
     task = {"email": ["a@example.com", "b@example.com"]}
     channel = team.channel(**task)

@@ -187,6 +187,7 @@ def with_kwargs(kwargs: dict[str, Any]) -> dict[str, Any]:
     return {"name": "pay", "task": {"celery": {"name": "shop.pay", "kwargs": kwargs}}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [

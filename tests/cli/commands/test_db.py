@@ -62,6 +62,7 @@ def old(new_database: Callable[..., str]) -> str:
     return url
 
 
+@pytest.mark.slow
 def test_table_that_is_held_for_too_long_is_named(old: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOCSIN_DATABASE_URL", old)
     monkeypatch.setattr(migrate, "_TRIES", 1)
@@ -105,6 +106,7 @@ def test_database_that_does_not_exist_is_to_be_created(new_database: Callable[..
         )
 
 
+@pytest.mark.slow
 def test_dry_run_lists_the_missing_migrations_and_changes_nothing(old: str, database_url: str) -> None:
     code, output, _ = tocsin(
         "db", "upgrade", "--dry-run", TOCSIN_DATABASE_URL=f"0-511={old},512-1023={database_url}"

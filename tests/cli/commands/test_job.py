@@ -31,6 +31,7 @@ def test_request_with_a_lost_response_is_repeated_with_the_same_key(api: ApiStub
     assert first.headers["idempotency-key"] == second.headers["idempotency-key"]
 
 
+@pytest.mark.slow
 def test_backfill_from_its_plan_to_its_end(api: ApiStub, cli: Cli) -> None:
     id_ = f"bf_{'0' * 32}"
     planned = {
@@ -89,6 +90,7 @@ def test_create_from_flags(api: ApiStub, cli: Cli) -> None:
     assert body["schedule"]["timeZone"] == "Europe/Berlin"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "offered", "schedule"),
     [
@@ -129,6 +131,7 @@ def test_edit_sends_only_changed_fields_and_the_version(api: ApiStub, cli: Cli) 
     }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("there", "flags", "patch"),
     [
@@ -206,6 +209,7 @@ def test_proxy_of_the_environment_is_not_asked_for_this_machine(api: ApiStub) ->
     assert tocsin("job", "list", "--server", api.url, **proxy)[0] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [("delete", "nightly-close", "--yes"), ("edit", "nightly-close", "--timeout", "21m")],

@@ -117,6 +117,7 @@ def test_log_goes_to_the_streams_that_it_came_from(api: ApiStub, cli: Cli) -> No
     assert [request.query for request in api.sent("GET")] == ["", "after=1.2"]
 
 
+@pytest.mark.slow
 def test_cut_stream_is_taken_up_after_the_last_line(api: ApiStub, cli: Cli) -> None:
     def events(*rows: str) -> str:
         return "".join(f"{row}\n" for row in rows)

@@ -61,6 +61,7 @@ def test_unknown_target_is_rejected(sharded: str) -> None:
     assert "spare=URL" in err.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_shard_that_is_away(sharded: str, shard_urls: list[str], databases: Databases) -> None:
     with away(databases, shard_urls[1]):
         code, out, err = shard(sharded, "list")

@@ -84,7 +84,7 @@ def test_api_examples_return_the_documented_output(
             assert shape(json.loads(done.stdout)) == shape(answers[commands])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_tutorial_of_workflows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     text = (DOCS / "guides/workflows.md").read_text()
     code = re.search(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)

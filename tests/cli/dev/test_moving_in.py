@@ -73,6 +73,7 @@ def test_cron_job_reaches_a_successful_run(
             assert "books closed" in log_of(result.stdout, dev)
 
 
+@pytest.mark.long
 def test_function_reaches_a_successful_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     server, run_command = commands_under("From a function")
     (tmp_path / "reports.py").write_text(blocks(PAGE, "python")[0])

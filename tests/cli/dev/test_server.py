@@ -34,6 +34,7 @@ def test_banner(dev: Dev) -> None:
     assert text.splitlines()[-1] == "For development only: no authentication, loopback only."
 
 
+@pytest.mark.slow
 def test_samples_are_there_and_the_canary_is_not(dev: Dev) -> None:
     jobs = dev.json("job", "list")
     assert {job["name"] for job in jobs} >= {"hello", "flaky", "dst-demo"}
@@ -59,7 +60,7 @@ def test_retries_are_visible(dev: Dev) -> None:
     assert (run["attempt"], [item["httpStatus"] for item in run["attempts"]][:2]) == (3, [503, 503])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_scheduled_job_calls_its_target(dev: Dev, receiver: Receiver) -> None:
     made = dev.cli("job", "create", "often", "--every", "2s", "--url", f"{receiver.url}/ok", "-o", "name")
     assert made.code == 0, made.err

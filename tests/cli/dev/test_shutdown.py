@@ -38,7 +38,7 @@ def test_stop_during_the_start(tmp_path: Path) -> None:
     assert dev.process.text("stdout") == ""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_second_signal_kills(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
@@ -67,7 +67,7 @@ def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: P
         dev.assert_gone(before)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
@@ -78,7 +78,7 @@ def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     assert "error: postgres exited, and the dev server cannot run without it" in dev.process.text("stderr")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_two_servers_run_concurrently_despite_a_taken_port(dev: Dev, tmp_path: Path) -> None:
     with Dev(tmp_path, port=dev.port, arguments=("--no-sample", "--verbose")) as second:
         assert second.url != dev.url
@@ -115,6 +115,7 @@ def test_signal_to_the_group_stops_everything_and_data_is_kept(tmp_path: Path) -
         _stop(dev, signal.SIGTERM)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "10.0.0.1", "example.com"])
 def test_only_loopback(host: str, tmp_path: Path) -> None:
     dev = Dev(tmp_path, arguments=("--host", host)).launch()

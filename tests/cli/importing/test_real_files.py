@@ -96,6 +96,7 @@ def test_each_cronjob_has_one_row_its_times_and_its_pod(run_import):
             check_times(job.schedule, spec["schedule"], spec.get("timeZone", "UTC"))
 
 
+@pytest.mark.ci_cases("user")
 @pytest.mark.slow
 @pytest.mark.parametrize("source", SOURCES)
 def test_files_pass_lint_and_do_not_depend_on_how_the_source_was_saved(source, run_import, cli, tmp_path):

@@ -152,6 +152,7 @@ PROBLEMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PROBLEMS)
 def test_problems(name: str, api: ApiStub, cli: Cli, golden: Golden) -> None:
     api.answer("GET", JOB, *PROBLEMS[name])

@@ -128,6 +128,7 @@ def test_runs_of_many_days_are_sent_renewed_and_reaped(bench: Bench, database_ur
     }
 
 
+@pytest.mark.long
 def test_partitions_move_with_the_runs_of_all_days(bench: Bench, database_url: str, new_database) -> None:
     add_runs(bench, "succeeded")
     live = add_runs(bench, "scheduled")

@@ -73,6 +73,7 @@ def jobs(api: Api) -> dict[str, str]:
     return job_ids
 
 
+@pytest.mark.ci_cases("0")
 @pytest.mark.parametrize("few_jobs", [2000, 0])
 def test_lists_of_runs_span_all_days(
     api: Api, jobs: dict[str, str], monkeypatch: pytest.MonkeyPatch, few_jobs: int
@@ -151,6 +152,7 @@ def test_long_gap_counts_the_times_that_were_run_later(api: Api) -> None:
     assert gap["count"] == 400 - len(AGES)
 
 
+@pytest.mark.long
 def test_console_shows_old_runs(api: Api, jobs: dict[str, str]) -> None:
     (run,) = get(api, f"/jobs/{jobs['yearly']}/runs")["items"]
     (queued,) = get(api, f"/jobs/{jobs['stuck']}/runs", limit=1)["items"]

@@ -198,6 +198,7 @@ def test_checks_catch_up_and_then_read_no_old_day(tocsin: AgedDeployment, conn: 
     assert sum("FROM runs" in statement for statement in statements) == 1
 
 
+@pytest.mark.long
 def test_backfill_over_many_days_starts_and_cancels_all_its_runs(tocsin: AgedDeployment, conn: Any) -> None:
     tocsin.job("report", DAILY, concurrency={"overlap": "allow"})
     tocsin.add_runs("report", PAST[::2], "succeeded")

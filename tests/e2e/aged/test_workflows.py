@@ -177,6 +177,7 @@ def test_job_whose_workflows_began_on_many_days_is_paused_resumed_and_deleted(pa
     assert scalar(api.db, "SELECT count(*) FROM live_runs") == len(AGES)
 
 
+@pytest.mark.long
 def test_ended_workflows_of_many_days(past: Past, api: Api) -> None:
     statuses = {f"ended-{age}": ("failed", "succeeded", "cancelled")[n % 3] for n, age in enumerate(AGES)}
     keys = [past.start(name, age, status) for (name, status), age in zip(statuses.items(), AGES, strict=True)]
@@ -193,6 +194,7 @@ def test_ended_workflows_of_many_days(past: Past, api: Api) -> None:
     assert preview.json() == {"workflows": len(keys), "finished": {}}
 
 
+@pytest.mark.long
 def test_runs_on_distant_days_are_compared(past: Past, api: Api) -> None:
     repaired = past.start("repaired", 300, "failed")
     past.request(repaired, child(), "failed")

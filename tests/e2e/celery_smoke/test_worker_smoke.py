@@ -34,6 +34,7 @@ def test_worker_starts_responds_and_executes(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+@pytest.mark.ci_cases("tocsin")
 def test_worker_outlives_a_restart_of_its_broker(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
@@ -86,6 +87,7 @@ def test_cold_shutdown_leaves_the_run_to_another_worker(
     assert table.read(key, "attempt") == 2
 
 
+@pytest.mark.long
 def test_unacknowledged_message_goes_to_another_worker(
     celery_setup: CeleryTestSetup,
     publish: Publish,

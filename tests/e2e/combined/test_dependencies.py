@@ -123,6 +123,7 @@ def test_live_run_of_a_paused_job_is_awaited(tocsin: Deployment) -> None:
     assert tocsin.statuses("load") == ["succeeded"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repair", ["redrive", "retry"])
 def test_repeated_run_gets_the_output_that_it_lacked(tocsin: Deployment, repair: str) -> None:
     tocsin.at(THREE + MINUTE)
@@ -227,6 +228,7 @@ def test_teams_take_turns(tocsin: Deployment, monkeypatch: pytest.MonkeyPatch) -
     assert {wait.namespace for wait in examined} == {"default", "small"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("repair", "status"), [("none", "scheduled"), ("redrive", "succeeded"), ("backfill", "succeeded")]
 )

@@ -57,6 +57,7 @@ def test_edit_keeps_the_time_that_waits_for_its_jitter(tocsin: Deployment, end: 
     assert tocsin.statuses("a") == ["succeeded"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("minutes", "overlap"), [("0", "allow"), ("0", "queue"), ("0,1", "allow"), ("0,1", "queue")]
 )
@@ -121,6 +122,7 @@ def test_waiting_runs_follow_the_new_limit(tocsin: Deployment, before: Any, afte
     assert (tocsin.statuses("a"), len(tocsin.calls)) == (["succeeded"] * 4, 4)
 
 
+@pytest.mark.slow
 def test_added_policy_counts_the_runs_that_wait_for_upstream_jobs(tocsin: Deployment) -> None:
     tocsin.job("up", "0 0 * * *", "hang")
     tocsin.job("a", HOURLY, "hang", after="up")
@@ -159,6 +161,7 @@ def test_lowered_attempts_allow_no_further_call(tocsin: Deployment) -> None:
     assert (len(tocsin.calls), run["unresolved"]) == (1, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("task", "change"),
     [

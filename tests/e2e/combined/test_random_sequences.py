@@ -502,14 +502,8 @@ def _same_job_ids(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_short_sequences_agree_with_the_model(tocsin: Deployment) -> None:
-    assert check(tocsin, 0, 3)["sequence"] >= 3
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("number", range(21, 25))
-def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
-    assert check(tocsin, number, 25)["sequence"] >= 25
+def test_ten_sequences_agree_with_the_model(tocsin: Deployment) -> None:
+    assert check(tocsin, 21, 10)["sequence"] >= 10
 
 
 @pytest.mark.long

@@ -144,6 +144,7 @@ def test_notice_stays_open_until_the_repair_of_the_last_failure_succeeds(tocsin:
     assert close_reasons(tocsin) == [{"recovered": 1}]
 
 
+@pytest.mark.slow
 def test_why_names_the_upstream_run_that_is_in_the_way(tocsin: Deployment) -> None:
     def upstream_steps() -> list[tuple[str, str]]:
         steps = tocsin.why("load", START + 2 * MINUTE)["steps"]

@@ -114,6 +114,7 @@ def test_backfilled_times_of_a_pause_stay_excused(tocsin: Deployment) -> None:
     assert tocsin.level("sync") == [(0, 0, 2)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{}, {"task": WORKFLOW}], ids=["http", "workflow"])
 def test_held_run_stays_excused_when_it_is_cancelled(tocsin: Deployment, fields: Any) -> None:
     tocsin.job("sync", "0 2 * * *", serviceLevel=LEVEL, pool="nobody", **fields)
@@ -140,6 +141,7 @@ def test_earlier_maintenance_still_excuses(tocsin: Deployment) -> None:
     assert tocsin.level("sync") == [(0, 0, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("behaviour", "level"), [("flaky", (0, 0, 1)), ("hang", (1, 1, 0)), ("fail", (1, 1, 0))]
 )
@@ -172,6 +174,7 @@ def test_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
     assert causes(tocsin) == [("running", 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_new", [False, True])
 def test_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is_new: bool) -> None:
     schedule = {"cron": "0 2 1 * *", "except": {"dates": ["2027-03-01"], "shift": "previous"}}

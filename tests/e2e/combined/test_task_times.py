@@ -47,6 +47,7 @@ def test_url_has_encoded_variables() -> None:
     assert target_of(requests.first.url).path == "/2026-03-01?at=2026-03-01T12:00:00.250000%2B00:00"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["celery", "workflow"])
 def test_scheduled_and_backfilled_runs_get_their_times(tocsin: Deployment, kind: str) -> None:
     tocsin.job("a", EVENING, task=task_with("{{ previousDate }} {{ nominalLocalTime }}", kind))

@@ -176,6 +176,7 @@ def test_deleted_job_is_found_by_its_name(tocsin: Deployment) -> None:
     assert tocsin.why("sync", TWO)["code"] == "deleted"
 
 
+@pytest.mark.slow
 def test_job_that_was_created_again_knows_the_runs_of_the_deleted_one(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 1,2 * * *")
     tocsin.job("sync", "0 2 * * *", after="extract")

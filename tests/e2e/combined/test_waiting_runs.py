@@ -62,6 +62,7 @@ def test_held_run_outlives_the_retention_and_a_resume_by_the_previous_release(to
         assert called_hours(tocsin) == calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("concurrency", ["allow", "queue"])
 def test_trigger_that_a_pause_could_not_lock_sends_no_held_run(tocsin: Deployment, concurrency) -> None:
     tocsin.job("a", ONCE, concurrency=concurrency)
@@ -100,6 +101,7 @@ def test_resume_warns_about_a_lost_only_time_until_it_has_run(tocsin: Deployment
     assert "time_passed_in_pause" not in warnings_of(tocsin.on("a", "GET"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "concurrency"),
     [("/jobs/apply", {"remove": ["a"]}, "queue"), ("/jobs/batch", {"action": "delete", "jobs": ["a"]}, KEY)],
@@ -142,6 +144,7 @@ def test_start_now_names_missing_upstream_jobs_and_passes_on_the_others(tocsin: 
     assert tocsin.inputs("a") == [{"good": START, "bad": None}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{}, KEY])
 def test_retries_count_towards_a_rate(tocsin: Deployment, limit) -> None:
     tocsin.job("a", "0,1 0 1 3 *", "flaky", concurrency={"perMinute": 1, **limit})
@@ -159,6 +162,7 @@ def test_retries_count_towards_a_rate(tocsin: Deployment, limit) -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "attempts", "status"),
     [
@@ -177,6 +181,7 @@ def test_retry_that_waits_for_a_rate_follows_edits(tocsin: Deployment, patch, at
     assert ([call.lease.attempt for call in tocsin.calls], tocsin.statuses("a")) == (attempts, [status])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("absent", ["worker", "node"])
 @pytest.mark.parametrize(("mode", "expected"), [("all", [0, 1, 2]), ("latest", [2]), ("none", [])])
 def test_catch_up_decides_under_skip(tocsin: Deployment, absent, mode, expected) -> None:
@@ -202,6 +207,7 @@ def test_late_runs_over_the_limit_are_notified(tocsin: Deployment, monkeypatch) 
     assert tocsin.open_causes() == {"missed"}
 
 
+@pytest.mark.slow
 def test_repair_under_a_limit_waits_like_a_new_run(tocsin: Deployment) -> None:
     tocsin.job("a", HOURLY, "fail", task=WORKFLOW, concurrency=KEY)
     tocsin.at(START)

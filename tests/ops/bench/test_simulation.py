@@ -64,7 +64,7 @@ def test_simulation_matches_the_measurements() -> None:
             assert 0.5 < simulated / measured < 2, name
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pages_are_made_of_the_kept_figures() -> None:
     """Red when a figure or a text changed: `python ops/bench/page.py` writes both pages."""
     assert (ROOT / "docs/operation/performance.md").read_text() == page.text(KEPT)

@@ -15,13 +15,13 @@ SMALL = Shape(nodes=2, workers=2, databases=2, rabbits=1, zookeepers=1)
 TOKENS = [f"t{number}" for number in range(LINKS)]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_worker_and_a_node_die_under_forty_workflows(tmp_path: Path) -> None:
     with Cluster(tmp_path, SMALL, more=environment) as cluster:
         assert run(cluster, 1, 40, ["kill-worker", "kill-beat"], 240.0, pause=1.0) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_workers_are_replaced_under_forty_workflows(tmp_path: Path) -> None:
     with Cluster(tmp_path, SMALL, more=deployment.environment) as cluster:
         assert deployment.run(cluster, 40, 240.0) == []

@@ -108,6 +108,7 @@ def full() -> Objects:
     return render(f"--values={FULL}")
 
 
+@pytest.mark.long
 def test_built_in_objects_are_valid(full: Objects) -> None:
     _validate(BUILT_IN, full, python_packages("kubernetes-validate==1.37.0"), "1.37")
 

@@ -136,6 +136,7 @@ def test_a_connection_is_reused_until_the_server_closes_it(server: Server, conne
     assert (len(server.sockets), len(server.requests)) == (2, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", [CLOSE, response(b"[1, 2]")[:-2] + CLOSE, b"SSH-2.0\r\n\r\n"])
 def test_a_broken_response_is_retried_once_with_the_same_key(
     server: Server, connect: Any, data: bytes

@@ -60,6 +60,7 @@ def test_nan_is_refused_with_its_field(client: Client) -> None:
         client.request("POST", "/workflows", {"args": [float("nan")]})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["a ", "a\n", "schlüssel"])
 def test_invalid_header_is_named(client: Client, key: str) -> None:
     with pytest.raises(ValueError, match="the header Idempotency-Key is not valid"):
@@ -97,6 +98,7 @@ def test_documents_and_raw_requests_keep_their_spelling(client: Client) -> None:
         list(client.pages("/runs", **{"from": "soon"}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [

@@ -58,6 +58,7 @@ def names() -> list[str]:
     return [uuid4().hex for _ in range(24)]
 
 
+@pytest.mark.ci_cases("direct-sync", "traced behind a proxy and a load balancer-gevent")
 @pytest.mark.parametrize("worker_class", ["sync", "gevent"])
 def test_gunicorn_with_preload(env, names, worker_class):
     options = (
@@ -90,6 +91,7 @@ def test_prefork_pool_of_celery(env, names):
     gc.collect()
 
 
+@pytest.mark.ci_cases("direct-asyncio", "traced behind a proxy and a load balancer-threads")
 @pytest.mark.parametrize("host", ["threads", "asyncio"])
 def test_one_process(env, names, host):
     with Process([sys.executable, APPS / "guest_app.py", host, *names], env=env) as program:

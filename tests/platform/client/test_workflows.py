@@ -123,6 +123,7 @@ def test_messages_can_be_sent_with_the_start(shop: Shop, client: Client) -> None
     assert new.result() == "8: no"
 
 
+@pytest.mark.slow
 def test_with_a_codec_nothing_is_readable(
     shop: Shop, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

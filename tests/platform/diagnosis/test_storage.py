@@ -40,6 +40,7 @@ def archive_with(part: Part, command: str, segments: int) -> None:
         part.conn.execute("INSERT INTO filler VALUES (1); SELECT pg_switch_wal()")
 
 
+@pytest.mark.ci_cases("false-1")
 @pytest.mark.parametrize(("command", "segments"), [("false", 1), ("/no/such/archive.sh", 4)])
 def test_failing_archive(part: Part, command: str, segments: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(storage, "IDLE_SECONDS", 0)

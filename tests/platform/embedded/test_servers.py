@@ -68,14 +68,14 @@ def test_password_is_needed(tmp_path: Path) -> None:
         psycopg.connect(f"postgresql://tocsin:wrong@127.0.0.1:{server.port}/tocsin")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_long_directory_name_works(tmp_path: Path) -> None:
     deep = tmp_path / ("d" * 100) / ("e" * 100)
     with EmbeddedPostgres(deep) as server, psycopg.connect(server.libpq_url) as connection:
         assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_wheel_may_be_in_a_directory_private_to_its_owner(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,6 +93,7 @@ def test_wheel_may_be_in_a_directory_private_to_its_owner(
             assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
+@pytest.mark.slow
 def test_directory_in_use_is_rejected_immediately(tmp_path: Path) -> None:
     with (
         EmbeddedPostgres(tmp_path),
@@ -123,7 +124,7 @@ def test_data_is_kept_in_a_given_directory(tmp_path: Path) -> None:
         assert client.get("kept") == b"7"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_broker_with_much_to_load_is_ready_when_it_is_loaded(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path) as broker, redis.Redis.from_url(broker.url) as client:
         pipeline = client.pipeline(transaction=False)

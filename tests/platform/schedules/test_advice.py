@@ -165,6 +165,7 @@ def test_clock_changes_it_names_are_those_of_the_oracle() -> None:
         assert f"{only:%H:%M}" == "01:00", "03:00 there: right after the gap"
 
 
+@pytest.mark.slow
 def test_every_collected_schedule_can_be_looked_at() -> None:
     for row in expression_rows():
         try:

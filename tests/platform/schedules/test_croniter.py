@@ -54,6 +54,7 @@ DAYS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(
     seconds=st.just("") | st.integers(2, 59).map("*/{}".format),

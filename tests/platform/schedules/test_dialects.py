@@ -263,6 +263,7 @@ def test_correction_in_the_syntax_of_tocsin_removes_the_dialect() -> None:
     assert caught.value.fix == "remove `dialect` and write `0 8 * * 5-6,0-1`"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", ["quartz", "eventbridge", "jenkins", "systemd"])
 def test_changed_expressions_are_translated_or_refused(dialect: str) -> None:
     draw = random.Random(1)

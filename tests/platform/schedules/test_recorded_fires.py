@@ -25,7 +25,7 @@ def test_next_after_gives_the_recorded_instants(case: FiresCase) -> None:
     assert latest_at_or_before(schedule, case.end, case.start) == latest
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_judge_gives_the_recorded_instants(case: FiresCase) -> None:
     assert oracle.fires(case.expression, case.zone, case.start, case.end) == case.fires

@@ -29,7 +29,7 @@ def _expected(name: str, second: int) -> int:
     return delta // timedelta(seconds=1)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("letter", sorted({name[:3] for name in NAMES}))
 def test_every_zone_at_random_instants(letter: str) -> None:
     dice = random.Random(letter)

@@ -59,6 +59,7 @@ def test_beginning_of_a_value_at_a_cut_end_is_masked() -> None:
 VALUES = st.lists(st.text("abc", min_size=8, max_size=14), min_size=1, max_size=3)
 
 
+@pytest.mark.slow
 @given(values=VALUES, parts=st.lists(st.text("abc .", max_size=9), max_size=12), data=st.data())
 def test_chunks_make_no_difference(values: list[str], parts: list[str], data: st.DataObject) -> None:
     """Values of few letters overlap themselves and each other; the text is made of them and of what lies between."""

@@ -93,6 +93,7 @@ def test_fired_triggers_are_not_read_again_before_the_vacuum(bench: Bench) -> No
     assert last["Shared Hit Blocks"] < 0.7 * first["Shared Hit Blocks"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jobs", [1, DUE])
 def test_sending_reads_only_the_due_runs_of_a_job(bench: Bench, jobs: int) -> None:
     """A backfill has many runs of one job in a day, for which there are no statistics yet."""
@@ -185,6 +186,7 @@ def test_worker_statements_read_only_their_own_runs(bench: Bench, counted: str) 
         assert compared_in_vain(plan) <= (len(few) ** 2 if name == "finish" else 0), name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [200, 2000])
 def test_first_burst_of_a_day_is_not_compared_with_each_key(bench: Bench, size: int) -> None:
     """Without statistics, the limits of the day must not make its table look nearly empty."""

@@ -114,6 +114,7 @@ def test_keys_of_a_dict_are_compared_exactly(document: dict[str, Any]) -> None:
         replay(sending(document), history)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", [Kind.STARTED, Kind.SIGNAL, Kind.UPDATE, Kind.ACTIVITY_ENDED])
 @pytest.mark.parametrize(("kind", "key"), [("dataclass", "extra"), ("model", "Extra")])
 def test_field_may_have_a_value_that_the_old_release_dropped(kind: str, key: str, source: Kind) -> None:

@@ -4,10 +4,13 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.paths import ROOT
 from tests.support.patience import PATIENCE
 
 
+@pytest.mark.slow
 def test_project_passes_its_tests_and_drops_its_database(database_url: str) -> None:
     arguments = (
         "-m django test --noinput --settings workflows.django_shop.settings workflows.django_shop.cases"

@@ -91,7 +91,7 @@ def test_janitor_removes_leftovers(platform: Platform, docker_job: Make, engine:
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_many_containers_take_few_threads(platform: Platform, docker_job: Make, engine: DockerEngine) -> None:
     platform.node()
     worker = platform.worker()

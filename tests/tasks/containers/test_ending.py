@@ -123,7 +123,7 @@ def test_container_gets_its_configuration(
     platform.wait_for_end(run_id)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_long_output_has_its_beginning_an_unbroken_end_and_a_mark_between(
     platform: Platform, worker: Process, docker_job: Make, flood: Make
 ) -> None:

@@ -153,6 +153,7 @@ def test_podman_is_refused(fake: FakeEngine, engine: Engine) -> None:
     assert "Podman" in refused.value.problems[0].detail
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("info", "cpus", "limit"),
     [

@@ -42,6 +42,7 @@ def image(engine: DockerEngine, tmp_path: Path) -> Iterator[str]:
         client.close()
 
 
+@pytest.mark.slow
 def test_job_s_credentials_and_its_pull_policy_decide(
     platform: Platform, worker: Process, docker_job: Make, image: str, engine: DockerEngine
 ) -> None:

@@ -23,6 +23,7 @@ def engine() -> Iterator[DockerEngine]:
         yield made
 
 
+@pytest.mark.ci_cases("restart")
 @pytest.mark.slow
 @pytest.mark.parametrize("stop", [DockerEngine.restart, DockerEngine.lose_power])
 def test_stopped_engine_does_not_count_as_success(

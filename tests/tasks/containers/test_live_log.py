@@ -74,7 +74,7 @@ def test_follow_that_is_cut_misses_nothing_and_repeats_nothing(platform: Platfor
     assert [item["text"] for item in page["items"]] == lines(seen)[: len(page["items"])]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_container_that_prints_fifty_megabytes_costs_little(
     platform: Platform, worker: Process, flood: Make
 ) -> None:

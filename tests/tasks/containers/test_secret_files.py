@@ -25,6 +25,7 @@ def platform(database_url: str, private_broker: str, engine: DockerEngine) -> It
     engine.remove_containers()
 
 
+@pytest.mark.slow
 def test_files_are_in_memory_only_and_for_the_container_s_group_only(
     platform: Platform, worker: Process, docker_job: Make, engine: DockerEngine
 ) -> None:

@@ -154,6 +154,7 @@ async def _end_one_during_a_backlog(scene: Scene, outcome: Outcome) -> tuple[Run
     return first, others, go
 
 
+@pytest.mark.slow
 @on_a_loop
 async def test_success_yields_to_starts_until_the_backlog_ends(monkeypatch) -> None:
     monkeypatch.setattr(finisher, "DEFER_SECONDS", 3600)
@@ -166,6 +167,7 @@ async def test_success_yields_to_starts_until_the_backlog_ends(monkeypatch) -> N
     assert scene.group.attempts.free == 1
 
 
+@pytest.mark.slow
 @on_a_loop
 async def test_success_is_stored_although_the_backlog_continues(monkeypatch) -> None:
     monkeypatch.setattr(finisher, "DEFER_SECONDS", 0.1)
@@ -177,6 +179,7 @@ async def test_success_is_stored_although_the_backlog_continues(monkeypatch) -> 
         await scene.ended(*others)
 
 
+@pytest.mark.slow
 @on_a_loop
 async def test_failure_does_not_yield_to_starts() -> None:
     async with Scene(slots=1).working() as scene:

@@ -220,6 +220,7 @@ def test_retry_after_is_seconds_or_a_date() -> None:
         assert parse_retry_after(nonsense) in (None, timedelta(days=1))
 
 
+@pytest.mark.slow
 def test_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
     """Each read succeeds within a second; only a total deadline ends this."""
     for seconds in growing_limits(2):
@@ -232,12 +233,14 @@ def test_deadline_bounds_a_server_that_trickles(receiver: Receiver) -> None:
     assert outcome.output.content.startswith(b".")
 
 
+@pytest.mark.slow
 def test_deadline_bounds_a_head_that_trickles(receiver: Receiver) -> None:
     outcome = call(claimed({"url": f"{receiver.url}/drip"}, timeout=1.5))
     assert isinstance(outcome, Failed)
     assert (outcome.failure.reason, outcome.http_status) == (Reason.TIMEOUT, None)
 
 
+@pytest.mark.slow
 def test_deadline_bounds_a_target_that_reads_nothing() -> None:
     """The body is larger than what the system's buffers take."""
 

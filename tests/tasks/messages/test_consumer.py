@@ -164,7 +164,7 @@ def test_full_worker_leaves_messages_to_one_that_is_not(
         assert table.wait(receiver, key, "succeeded") == "succeeded"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_message_waits_as_long_as_the_consumer_timeout(
     tmp_path: Path, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -197,7 +197,7 @@ def vhost(rabbitmq_cluster: RabbitCluster) -> Iterator[str]:
     rabbitmq_cluster.nodes[0].delete_vhost(name)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_broker_of_the_connection_is_killed(
     rabbitmq_cluster: RabbitCluster, vhost: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
@@ -218,7 +218,7 @@ def test_broker_of_the_connection_is_killed(
     assert len(receiver.requests(lambda request: bool(request.key))) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_each_connection_has_a_new_queue_for_remote_control(
     rabbitmq_node: RabbitNode, rabbitmq_vhost: str, start_worker: Start
 ) -> None:

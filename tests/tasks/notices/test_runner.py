@@ -153,6 +153,7 @@ def test_e_mail_keeps_texts_and_names(monkeypatch: pytest.MonkeyPatch) -> None:
     assert test.get_content() == "Test message of the channel nightly.\n"
 
 
+@pytest.mark.slow
 def test_failures_of_e_mail(monkeypatch: pytest.MonkeyPatch) -> None:
     with MailServer() as server:
         settings = mail_settings(server)

@@ -147,6 +147,7 @@ def test_cancellation_leaves_no_process(platform: Platform) -> None:
     assert not any(map(is_alive, pids))
 
 
+@pytest.mark.slow
 def test_whole_group_receives_sigterm_and_the_run_waits_for_it(platform: Platform) -> None:
     child = "trap 'sleep 0.3; echo cleaned up; exit' TERM; echo $$; while :; do sleep 0.1; done"
     run = command(platform, {"script": 'sh -c "$CHILD" & wait', "env": {"CHILD": child}, "stopGrace": "1m"})
@@ -157,6 +158,7 @@ def test_whole_group_receives_sigterm_and_the_run_waits_for_it(platform: Platfor
     assert "cleaned up" in [line["text"] for line in log_of(platform, run)]
 
 
+@pytest.mark.slow
 def test_lost_lease_leaves_no_process(platform: Platform) -> None:
     run = command(platform, {"script": FAMILY, "stopGrace": "0.2s"})
     pids = printed_pids(platform, run, 3)
@@ -176,6 +178,7 @@ def test_lost_lease_leaves_no_process(platform: Platform) -> None:
     eventually(lambda: not any(map(is_alive, pids)))
 
 
+@pytest.mark.slow
 def test_killed_worker_leaves_no_process(platform: Platform) -> None:
     worker = worker_of(platform, "own")
     pids = printed_pids(platform, command(platform, {"script": FAMILY, "stopGrace": "0.2s"}, "own"), 3)

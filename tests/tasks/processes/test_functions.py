@@ -58,6 +58,7 @@ def test_job_above_a_workflow_executes_the_workflow(platform: Platform) -> None:
     assert (run["status"], run["error"]) == ("failed", "RuntimeError: executed")
 
 
+@pytest.mark.slow
 def test_arguments_keep_their_order_and_numbers(platform: Platform) -> None:
     run = platform.wait_for_end(call(platform, "report", args=["us"], kwargs={"zeta": 1e22, "a": None}))
     assert run["output"]["text"] == '{"region": "us", "zeta": 1e+22, "a": null}'

@@ -18,6 +18,7 @@ TASKS = {
 OUTAGE_RUNS = 15  # one each second, and the window is 10 s
 
 
+@pytest.mark.ci_cases("command")
 @pytest.mark.parametrize("kind", TASKS)
 def test_catch_up_decides_when_the_worker_returns(
     kind: str, database_url: str, rabbitmq_vhost: str, receiver: Receiver, tmp_path

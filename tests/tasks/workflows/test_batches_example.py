@@ -14,7 +14,7 @@ from tocsin.client import Client
 EXAMPLE = {"TOCSIN_WORKFLOWS": "batches", "PYTHONPATH": str(ROOT / "examples")}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("total", [20_000, pytest.param(100_000, marks=pytest.mark.long)])
 def test_every_item_gets_its_outcome_in_a_bounded_history(shop: Shop, tmp_path: Path, total: int) -> None:
     report = tmp_path / "report.txt"

@@ -79,6 +79,7 @@ def test_maintenance_holds_it_back(database_url: str) -> None:
     assert len(claim(database_url, key)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("concurrency", "notified"), [({}, True), ({"overlap": "queue"}, False), ({"perMinute": 5}, False)]
 )

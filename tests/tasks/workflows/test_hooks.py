@@ -97,6 +97,7 @@ def test_only_generator_functions_are_hooks() -> None:
             activity.around(hook)
 
 
+@pytest.mark.slow
 def test_one_trace_leads_from_the_caller_through_the_workflow_to_the_activity(
     shop: Shop, client: Client
 ) -> None:

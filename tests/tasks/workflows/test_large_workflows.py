@@ -43,6 +43,7 @@ def test_cold_worker_continues_a_history_of_several_pages(incidents: Incidents) 
     _continue_cold(incidents, 1100)
 
 
+@pytest.mark.long
 def test_replay_may_take_longer_than_one_step_and_than_a_workflow_task(incidents: Incidents) -> None:
     worker = incidents.worker()
     task = {"name": "workflows.incidents.computes", "args": ["computes"], "limits": []}

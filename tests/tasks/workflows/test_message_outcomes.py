@@ -53,7 +53,7 @@ def test_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incident
     assert incidents.answer("order", "update", "add", id="second") == 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> None:
     worker = incidents.worker()
     run = incidents.start("wallet")
@@ -128,7 +128,7 @@ def _problem_code(response: dict) -> str:
     return response["errors"][0]["code"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_id_of_an_update_with_another_name_is_refused(incidents: Incidents) -> None:
     incidents.start("counter")
     incidents.post("/counter/update", name="add", id="first")

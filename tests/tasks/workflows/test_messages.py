@@ -224,6 +224,7 @@ def test_detached_workflow_starts_after_its_parent_has_ended(shop: Shop) -> None
     shop.platform.wait(lambda: _listed(shop, parent="order-7", status="succeeded"))
 
 
+@pytest.mark.slow
 def test_failed_workflow_is_retried_by_its_retry_policy(shop: Shop) -> None:
     shop.worker()
     policy = {"maxAttempts": 3, "initial": "500ms", "jitter": "none"}

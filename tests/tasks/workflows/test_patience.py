@@ -21,6 +21,7 @@ def start(shop: Shop, name: str, *args: Any) -> str:
     return shop.platform.client.post("/workflows", json=body).json()["runId"]
 
 
+@pytest.mark.long
 def test_retries_continue_until_a_non_retryable_exception(shop: Shop) -> None:
     shop.worker(**WORKER)
     assert result(shop, start(shop, "fetching")) == ["permanent", "KeyError: 105"]

@@ -100,6 +100,7 @@ def test_workflow_stays_on_its_release_until_it_continues_as_new(releases: Deplo
     assert releases.releases()["1"]["canStop"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "orders", [pytest.param(15, marks=pytest.mark.slow), pytest.param(250, marks=pytest.mark.long)]
 )
@@ -132,7 +133,7 @@ def test_three_releases_and_a_rollback_under_load(releases: Deployments, orders:
     assert len(invoices) == len(set(invoices))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_check_groups_misfits_and_moves_the_others_off_a_release_without_workers(
     releases: Deployments,
 ) -> None:

@@ -85,7 +85,7 @@ def test_workflows_of_a_key_run_one_at_a_time_and_oldest_first(door: Door, count
     }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_list_keeps_its_order_if_some_starts_have_a_message(door: Door) -> None:
     starts = [
         {"workflow": quick, "args": ["door", number], "signal": None if number % 2 else "unknown"}

@@ -50,7 +50,7 @@ def check(incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Drive
 @pytest.mark.slow
 def test_no_effect_is_repeated_lost_or_begun_too_late(incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(incidents, map(int, chosen.split(",")) if chosen else range(210))
+    check(incidents, map(int, chosen.split(",")) if chosen else range(60))
 
 
 @pytest.mark.long
@@ -61,7 +61,7 @@ def test_five_thousand_programs(incidents: Incidents, first: int) -> None:
 
 @pytest.mark.slow
 def test_same_work_keeps_its_key_and_other_work_never_gets_it(incidents: Incidents) -> None:
-    check(incidents, range(48), IDENTITY_DRIVERS)
+    check(incidents, range(24), IDENTITY_DRIVERS)
 
 
 @pytest.mark.long

@@ -25,6 +25,9 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
     return incidents.outcome(incidents.post(f"/{workflow}/reset")["runId"])
 
 
+@pytest.mark.ci_cases(
+    "wrong_argument-shipped-effects0", "child_under_finally-credit-effects2", "times_out-available-effects6"
+)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "result", "effects"),
@@ -69,6 +72,7 @@ def test_activity_is_tried_again_with_its_key_after_an_outage(incidents: Inciden
     assert [span["kind"] for span in spans].count("activity") == 2
 
 
+@pytest.mark.slow
 def test_activity_with_one_attempt_is_not_tried_again(incidents: Incidents) -> None:
     incidents.worker()
     _fail(incidents, "outage", 1)

@@ -43,6 +43,7 @@ def _calls(shop: Shop) -> list[str]:
     return [request.path for request in shop.receiver.requests() if request.path != "/release"]
 
 
+@pytest.mark.ci_cases("transfer-False")
 @pytest.mark.parametrize(("name", "argument"), [("transfer", False), ("transfer", True), ("parent", 1)])
 def test_transfer_continues_after_its_debit(shop: Shop, name: str, argument: Any) -> None:
     assert _repaired(shop, shop.worker(**OLD), _start(shop, name, argument)) == "/ok?credit"

@@ -72,6 +72,7 @@ def test_invalid_context_is_refused(client: Client, context: Any) -> None:
     assert refusal.value.errors[0]["pointer"].startswith("#/context")
 
 
+@pytest.mark.slow
 def test_command_line_sets_and_shows_the_context(client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     start = ["workflow", "start", "shop.pay", "--id", "a", "--server", client.server, "--context"]
     assert main.run([*start, "tenant"]) == 2
@@ -90,7 +91,7 @@ def test_parameters_named_context_and_delay_stay_arguments() -> None:
     assert [*body["args"], *body["kwargs"].values()] == ["text", 5]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_traced_program_starts_workflows_on_a_release_without_context(shop: Shop) -> None:
     api = shop.platform.process("api", "--port", "0", **previous.unpack("24274eb"))
     address = api.wait_for_line(r"api[_ ]ready (?:url=)?(http://\S+)")[1]

@@ -85,6 +85,7 @@ def test_parameter_named_concurrency_stays_an_argument() -> None:
     assert (body["kwargs"], body["concurrency"]) == ({"concurrency": 5}, {"max": 1})
 
 
+@pytest.mark.slow
 def test_signal_arguments_may_have_the_names_of_parameters(shop: Shop, client: Client) -> None:
     client.start_workflow("shop.pay", id="a")
     client.signal_workflow("a", "rename", name="Ada", workflow_id="b")

@@ -79,6 +79,7 @@ def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, clie
     assert ("\x1b" in output, "attempt 2" in notes) == (False, True)
 
 
+@pytest.mark.ci_cases("1")
 @pytest.mark.slow
 @pytest.mark.parametrize("timeout", [1, 2 * KEEPALIVE_SECONDS + 1])
 def test_reader_times_out_without_an_item_and_can_resume(shop: Shop, client: Client, timeout: float) -> None:
@@ -177,6 +178,7 @@ def test_items_pass_through_the_codec_up_to_their_limit(shop: Shop, client: Clie
         client.execute_workflow(streaming.shout, MAX_ITEM_BYTES + 1)
 
 
+@pytest.mark.slow
 def test_repeated_write_stores_its_chunk_once_and_long_streams_are_paged(shop: Shop, client: Client) -> None:
     run = client.start_workflow("no.worker")
     key = parse_run_id(run.run_id)

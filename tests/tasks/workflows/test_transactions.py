@@ -140,6 +140,7 @@ def start_in_process(platform, client, env, library, *, dies):
         assert process.wait() == (-signal.SIGKILL if dies else 0), process.text()
 
 
+@pytest.mark.ci_cases("sync")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "libraries",
@@ -309,6 +310,7 @@ def test_invalid_starts_write_nothing(client, application):
     assert application.column("SELECT id FROM tocsin_outbox") == []
 
 
+@pytest.mark.slow
 def test_outbox_has_the_size_limit_of_the_api(shared_platform, client, application, monkeypatch):
     def start(id, size):
         body = tocsin.client.payloads.start_request(echo, ("",), {"id": id})[1]
@@ -351,6 +353,7 @@ def test_start_overtakes_no_row_of_its_serial_queue(shared_platform, client, app
     assert started(shared_platform) == ["b1", "b2", "a1", "a2"]
 
 
+@pytest.mark.slow
 def test_async_scoped_session_starts_a_workflow(shared_platform, client, application):
     async def start():
         async with tocsin.AsyncClient(client.server) as async_client, connect_async("async-session") as books:
@@ -398,7 +401,7 @@ for address in ("", "1 Main Street"):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_order_saga_survives_a_killed_worker(shared_platform, client, application):
     env = {
         "DJANGO_SETTINGS_MODULE": "order_saga.settings",

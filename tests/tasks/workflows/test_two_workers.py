@@ -31,6 +31,7 @@ def _right(name: str, result: list[list[Any]]) -> bool:
     return all(text == f"price of {fruit}" for fruit, text in result)
 
 
+@pytest.mark.long
 def test_workflows_that_two_workers_share(shop: Shop) -> None:
     path = os.pathsep.join([str(APPS), os.environ.get("PYTHONPATH", "")])
     env = {"TOCSIN_WORKFLOWS": "workflows.handed_over", "PYTHONPATH": path}

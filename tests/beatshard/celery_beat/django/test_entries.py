@@ -46,6 +46,7 @@ def rows() -> dict[str, dict[str, Any]]:
     }
 
 
+@pytest.mark.slow
 def test_rows_are_those_that_django_celery_beat_writes(site: Any) -> None:
     from django_celery_beat.models import PeriodicTask
     from django_celery_beat.schedulers import DatabaseScheduler
@@ -68,6 +69,7 @@ def test_rows_are_those_that_django_celery_beat_writes(site: Any) -> None:
     assert (rows()["routed"]["enabled"], rows()["routed"]["queue"]) == (False, "high")
 
 
+@pytest.mark.slow
 def test_further_keys_of_an_entry_are_fields_of_its_row(site: Any, caplog: pytest.LogCaptureFixture) -> None:
     from django_celery_beat.models import PeriodicTask
     from django_celery_beat.schedulers import DatabaseScheduler
@@ -94,6 +96,7 @@ def test_further_keys_of_an_entry_are_fields_of_its_row(site: Any, caplog: pytes
     assert (written["enabled"]["enabled"], written["start_time"]["start_time"]) == (False, later)
 
 
+@pytest.mark.slow
 def test_weekly_entry_keeps_its_time_when_the_scheduler_changes(beat: Beat) -> None:
     from beatshard.celery_beat.django_entries import install
 

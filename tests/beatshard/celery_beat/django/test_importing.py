@@ -66,6 +66,7 @@ def test_subclass_of_the_database_scheduler_is_reported(
     assert "the tasks in the table run, but the code of this class does not; start beat with" in caplog.text
 
 
+@pytest.mark.slow
 def test_rows_are_compared_without_a_write(
     task: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -153,6 +153,7 @@ def test_celery_beat_takes_over_and_gives_back(processes: Site, task: Any) -> No
     assert row.total_run_count == 6
 
 
+@pytest.mark.long
 def test_locked_table_delays_only_one_pass(processes: Site, task: Any) -> None:
     from django.db import connection, transaction
     from django_celery_beat.models import PeriodicTask

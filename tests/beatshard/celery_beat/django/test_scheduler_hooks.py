@@ -5,12 +5,15 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
+
 from tests.beatshard.celery_beat.beat_processes import hooked_beat
 from tests.beatshard.celery_beat.django.beats import change
 from tests.support.ports import reserve_port
 from tests.support.scrape import scrape
 
 
+@pytest.mark.slow
 def test_rows_check_in_at_sentry(site: dict[str, str], task: Any, database_url: str, redis_url: str) -> None:
     started = datetime.now(UTC)
     task("nightly", cron="0 4 * * *", last_run_at=started - timedelta(days=2))

@@ -77,6 +77,7 @@ def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRu
     assert result_of(runner, manual).ending == Ending.SUCCEEDED
 
 
+@pytest.mark.slow
 def test_present_arguments_are_sent_unless_the_table_is_locked(
     app: Celery, runner: CeleryRunner, task: Any, database: psycopg.Connection[Any]
 ) -> None:
@@ -90,6 +91,7 @@ def test_present_arguments_are_sent_unless_the_table_is_locked(
     assert [headers["argsrepr"] for headers in received(app)] == ["['new']", "['old']", "['old']"]
 
 
+@pytest.mark.slow
 def test_connections_that_the_database_has_closed_are_replaced(
     app: Celery, runner: CeleryRunner, task: Any, database: psycopg.Connection[Any]
 ) -> None:

@@ -109,6 +109,7 @@ def test_overdue_row_that_never_ran_runs_once(beat: Beat, task: Any) -> None:
     assert beat.fire() == []
 
 
+@pytest.mark.slow
 def test_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat, task: Any) -> None:
     row = task("one", every=60)
     beat.copy()
@@ -135,6 +136,7 @@ def test_disabled_row_pauses_its_job_and_leaves_an_operators_pause(beat: Beat, t
     assert beat.jobs()["now True"][:3] == (job, True, "incident 7")
 
 
+@pytest.mark.slow
 def test_edit_of_the_schedule_of_a_job_is_undone(beat: Beat, task: Any) -> None:
     rows = [task("interval", every=60), task("crontab", cron="*/5 4 * * mon-fri")]
     beat.copy()
@@ -188,6 +190,7 @@ def test_runs_are_counted_once_by_several_beats(beat: Beat, task: Any) -> None:
     assert (row.total_run_count, row.last_run_at) == (40 + runs, last)
 
 
+@pytest.mark.slow
 def test_one_off_runs_once_and_again_when_it_is_enabled(beat: Beat, task: Any) -> None:
     row = task("once", at=datetime.now(UTC) - DAY)
     beat.copy()
@@ -225,6 +228,7 @@ def test_task_that_has_expired_is_disabled(beat: Beat, task: Any) -> None:
     assert datetime.fromisoformat(beat.jobs()["going"][3]["end"]) < now + 10 * MINUTE
 
 
+@pytest.mark.slow
 def test_times_run_by_celery_beat_are_not_repeated(beat: Beat, task: Any) -> None:
     now = datetime.now(UTC)
     row = task("hourly", every=3600, last_run_at=now - timedelta(minutes=70))

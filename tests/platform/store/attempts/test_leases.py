@@ -104,6 +104,7 @@ def test_attempt_in_progress_does_not_show_the_failure_before_it(call: Call, tab
     assert table.attempts(claimed.lease.key) == [(1, "http_status")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", ["scheduled", "waiting", "running", "succeeded", "cancelled"])
 def test_only_a_queued_run_can_be_claimed(call: Call, table: Table, status: str) -> None:
     key = table.run(table.job(), status=status)
@@ -143,6 +144,7 @@ def test_one_of_many_claimers_wins_each_run(call: Call, table: Table, database_u
         assert table.read(claimed.lease.key, "lease_token") == claimed.lease.token
 
 
+@pytest.mark.slow
 def test_claimers_with_the_same_messages_in_other_orders_do_not_deadlock(
     call: Call, table: Table, database_url: str
 ) -> None:
@@ -296,6 +298,7 @@ def test_batch_of_mixed_ends_updates_each_run(call: Call, table: Table) -> None:
 QUEUE = {"overlap": "queue", "max": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", [Ending.SUCCEEDED, Ending.FAILED, Ending.CANCELLED])
 def test_end_releases_the_oldest_waiting_run(call: Call, table: Table, ending: Ending) -> None:
     job = table.job(concurrency=QUEUE)
@@ -424,6 +427,7 @@ LEASED_WRITES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", LEASED_WRITES)
 def test_write_needs_the_token_and_the_attempt_of_the_lease(
     call: Call, table: Table, database_url: str, write: str
@@ -485,6 +489,7 @@ DIRECT_CLAIM_OBSTACLES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", DIRECT_CLAIM_OBSTACLES)
 def test_direct_claim_leaves_other_triggers_to_the_node(call: Call, table: Table, obstacle: str) -> None:
     key = manual_run(table)
@@ -512,6 +517,7 @@ _AN_HOUR_AGO = "created_at = scheduled_at"
 _ENDED_NOW = "account = jsonb_build_array(jsonb_build_object('wait', '{}', 'until', now()))"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "is_late"),
     [

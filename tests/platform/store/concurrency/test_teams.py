@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from uuid import uuid4
 
+import pytest
+
 from tests.api.teams import OTHER_TEAM, other_team, start_run, start_workflow
 from tests.support.api import Api
 from tests.support.builder import Bench
@@ -30,6 +32,7 @@ def test_permits_of_another_team_are_not_counted_or_locked(bench: Bench, databas
     assert [permit.key for permit in permits.held(bench.conn, "default")] == [own.key]
 
 
+@pytest.mark.slow
 def test_every_kind_of_start_waits_for_the_limit_of_its_team(api: Api, settings: Settings) -> None:
     with other_team(api, settings) as other:
         world = World(other)

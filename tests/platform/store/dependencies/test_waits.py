@@ -44,6 +44,7 @@ def test_wait_ends_once(
     assert scalar(bench.conn, "SELECT count(*) FROM upstream_waits") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [

@@ -158,6 +158,7 @@ def make_a_day(connection: Connection) -> None:
     connection.commit()
 
 
+@pytest.mark.slow
 def test_every_migration_keeps_the_previous_release_working(new_database: Callable[..., str]) -> None:
     with engine_for(new_database(migrated=False)).connect() as connection:
         config = migrate.config(connection)
@@ -227,6 +228,7 @@ def test_text_that_looks_like_a_secret_stays_text(new_database: Callable[..., st
     assert fill_secrets(body, {}) == "pay ${secret:abc}, $${secret:d}, ${x}"
 
 
+@pytest.mark.slow
 def test_every_statement_that_blocks_others_has_a_lock_timeout(new_database: Callable[..., str]) -> None:
     limits: dict[str, str] = {}
 

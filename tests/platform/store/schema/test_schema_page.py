@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 import schema_page
 from tests.support.paths import ROOT
 from tocsin.store.schema.tables import metadata
 from tocsin.store.shards import connect
 
 
+@pytest.mark.slow
 def test_schema_file_is_current(database_url: str) -> None:
     with connect(database_url) as conn:
         assert schema_page.render(conn) == (ROOT / "docs/internals/schema.sql").read_text(), "run: make docs"
@@ -19,6 +22,7 @@ def test_every_table_is_explained() -> None:
     assert [name for name, table in metadata.tables.items() if not table.comment] == []
 
 
+@pytest.mark.slow
 def test_every_index_is_named_by_a_statement() -> None:
     indexes = {index.name for table in metadata.tables.values() for index in table.indexes}
     assert indexes - schema_page.index_users().keys() == {

@@ -202,6 +202,7 @@ def test_trigger_moves_on_to_the_scheduled_time_plus_jitter(bench: Bench) -> Non
     assert bench.triggers(job, "scheduled_at, fire_at") == [(scheduled_at + MINUTE, expected)]
 
 
+@pytest.mark.slow
 def test_many_jobs_of_one_spec_fire_in_one_statement(bench: Bench) -> None:
     scheduled_at = bench.now().replace(microsecond=0) - timedelta(seconds=1)
     schedule = {"everySec": 60, "anchor": scheduled_at.isoformat()}
@@ -282,6 +283,7 @@ SCHEDULE_OBSTACLES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["plain", "idle", "overlap", "upstream"])
 def test_batch_fires_only_due_unlocked_and_current_schedules(
     bench: Bench, database_url: str, path: str

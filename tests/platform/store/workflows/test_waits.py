@@ -136,6 +136,7 @@ def test_backlog_of_one_workflow_does_not_hide_other_partitions(
     assert api.http.get("/workflow-counts").json()["stuck"] == {"count": 1, "complete": False}
 
 
+@pytest.mark.slow
 def test_activity_that_a_deployment_interrupts_is_not_stuck(world: Workflows) -> None:
     world.request(world.start("order"), activity())
     world.fire()
