@@ -21,9 +21,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
-import kombu
 import psycopg
 import redis
+from celery import Celery
 
 from cluster.engine import Cluster, ClusterError, docker, wait
 from cluster.load import Wave, call_api, judge, next_second
@@ -96,7 +96,7 @@ def check_ports(cluster: Cluster) -> None:
     ports = cluster.ports
     with psycopg.connect(f"postgresql://tocsin:tocsin@127.0.0.1:{ports['POSTGRES_PORT']}/tocsin") as database:
         database.execute("SELECT count(*) FROM jobs")
-    with kombu.Connection(f"amqp://tocsin:tocsin@127.0.0.1:{ports['RABBITMQ_PORT']}//") as broker:
+    with Celery(broker=f"amqp://tocsin:tocsin@127.0.0.1:{ports['RABBITMQ_PORT']}//").connection() as broker:
         broker.connect()
     if not redis.Redis("127.0.0.1", ports["REDIS_PORT"]).keys("celery-task-meta-*"):
         raise ClusterError("Redis has no result of a Celery task")

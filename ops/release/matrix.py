@@ -81,7 +81,15 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(UV, "build", "--quiet", "--wheel", "--out-dir", directory)
     (wheel,) = directory.glob("*.whl")
     resolve = f"--quiet {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
-    compile_pins = (UV, "pip", "compile", "--python", venv, *resolve.split(), "-o", pins, "pyproject.toml")
+    compile_pins = [
+        str(UV),
+        "pip",
+        "compile",
+        f"--python={venv}",
+        *resolve.split(),
+        f"--output-file={pins}",
+        "pyproject.toml",
+    ]
     _run(*compile_pins)
     print(*pins.read_text().split(), flush=True)
     install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv)

@@ -118,6 +118,7 @@ def test_backfill_waits_for_its_runs(
     assert result.err.splitlines()[-2:] == ["3 of 3 runs ended", f"ended: {summary} failed"]
 
 
+@pytest.mark.slow
 def test_status_reports_the_parts_that_it_could_not_check(api: ApiStub, cli: Cli) -> None:
     for path in ("/runs/summary", "/workflows", "/breaches", "/maintenance", "/occurrences"):
         api.answer("GET", path, 200, {"items": []})

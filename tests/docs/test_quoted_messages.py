@@ -43,7 +43,8 @@ def exists(phrase: str, strings: str) -> bool:
 def strings() -> str:
     """Return the string literals of the product, without docstrings."""
     literals = []
-    for _, source in all_modules():
+    samples = (ROOT / "compose/samples/samples.py").read_text()
+    for source in (samples, *(source for _, source in all_modules())):
         nodes = nodes_of(source)
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         for node in nodes:

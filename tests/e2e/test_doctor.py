@@ -44,6 +44,7 @@ from tocsin.store.schema import days
 from tocsin.store.shards import capacity, connect
 from tocsin_cli.main import run
 
+pytestmark = pytest.mark.slow
 NOWHERE = "127.0.0.1:1"
 CHEAP = {"schedule": {"cron": "0 0 1 1 *"}, "retryPolicy": {"maxAttempts": 1}}
 Planted = Iterator[tuple[Mapping[str, str], str]]
@@ -637,7 +638,6 @@ def test_partitions_are_listed_by_node(
     assert re.search(r"^0-1023 +unowned +\S+ +\d +[4-6]", capsys.readouterr().out, re.MULTILINE)
 
 
-@pytest.mark.slow
 @pytest.mark.ci_cases(
     "packages_overlap", "entry_refused", "database_unreachable", "schema_behind", "schema_newer", "days_missing",
     "triggers_set_aside", "workers_lost", "broker_rights_missing",
@@ -651,7 +651,6 @@ def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, 
     assert doctor() == []
 
 
-@pytest.mark.slow
 def test_pooler_without_a_direct_connection_is_reported(
     cluster: Cluster, doctor: Doctor, pgbouncer: PgBouncer
 ) -> None:
@@ -673,7 +672,6 @@ def test_containers_need_a_worker_with_an_engine(cluster: Cluster, doctor: Docto
     cluster.platform.client.delete("/jobs/name:boxed").raise_for_status()
 
 
-@pytest.mark.slow
 def test_total_outage_names_each_component(doctor: Doctor) -> None:
     away = {
         "TOCSIN_DATABASE_URL": f"postgresql://{NOWHERE}/none",
@@ -684,7 +682,6 @@ def test_total_outage_names_each_component(doctor: Doctor) -> None:
     assert codes == ["database_unreachable", "broker_unreachable", "coordinator_unreachable"]
 
 
-@pytest.mark.slow
 def test_clock_that_is_wrong(cluster: Cluster) -> None:
     command = [sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
     env = {**cluster.env, "LD_PRELOAD": str(FAKETIME.file()), "FAKETIME": "+60s"}
@@ -704,7 +701,6 @@ def test_every_kind_of_finding_is_planted() -> None:
     assert {*FAULTS, "direct_url_missing", "clock_skew", *of_private_servers, *of_two_shards} == set(KINDS)
 
 
-@pytest.mark.slow
 def test_api_reports_the_role_of_nodes_and_not_its_own(cluster: Cluster, pgbouncer: PgBouncer) -> None:
     """The API needs neither to own the tables nor to have a direct address."""
 

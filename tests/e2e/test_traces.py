@@ -198,6 +198,7 @@ def test_tracing_error_is_contained_and_logged_once(
     ]
 
 
+@pytest.mark.slow
 def test_flood_of_spans_is_cut(collector: Collector, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(span_exporter, "monotonic", lambda: 7.0)
     exporter = span_exporter.SpanExporter(Settings(traces=collector.url), "test")

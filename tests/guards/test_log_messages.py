@@ -49,6 +49,7 @@ def test_guard_detects_messages_without_an_event() -> None:
     assert wrong_messages('math.log.info\nself.errors.error("anything")') == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES[1:])  # the first release had no events
 def test_events_of_earlier_releases_can_still_be_found(release: str) -> None:
     with tarfile.open(ROOT / f"tests/data/previous/{release}.tar.gz") as archive:

@@ -33,6 +33,7 @@ def test_long_or_chunked_body_is_logged_in_part(receiver: Receiver) -> None:
     assert [(len(r.body), r.body_bytes) for r in receiver.requests()] == [(4096, 10_000), (4096, 6000)]
 
 
+@pytest.mark.slow
 def test_failures_are_counted_for_each_key(receiver: Receiver) -> None:
     def statuses(key: str) -> list[int]:
         url, headers = f"{receiver.url}/status/503?times=2", {"Idempotency-Key": key}

@@ -75,6 +75,7 @@ def test_vhost_of_the_test_s_own(rabbitmq_vhost: str, rabbitmq_node: RabbitNode)
     assert rabbitmq_vhost.rsplit("/", 1)[1] in rabbitmq_node.ctl("list_vhosts").split()
 
 
+@pytest.mark.slow
 def test_migrated_database_has_tables(database_url: str) -> None:
     with psycopg.connect(libpq(database_url)) as connection:
         row = connection.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'jobs'").fetchone()

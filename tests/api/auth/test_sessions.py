@@ -63,6 +63,7 @@ def test_session_works_in_other_processes_under_their_roles(new_api: NewApi) -> 
     assert whoami(new_api(), token).status_code == 401
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("signed_with", "secret", "expires_at", "status"),
     [("s3cret", "s3cret", 1e12, 200), ("s3cret", "s3cret", 1, 401), ("other", "s3cret", 1e12, 401), ("", "", 1e12, 401)],
@@ -129,6 +130,7 @@ def test_client_secret_post_and_login_parameters(new_api: NewApi, provider: Open
     assert provider.last_login["access_type"] == "offline"
 
 
+@pytest.mark.slow
 def test_provider_is_reached_through_the_proxy(
     new_api: NewApi, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -138,6 +138,7 @@ def test_editor_refuses_a_form_without_its_starting_point(api: Api, form: dict[s
     assert api.rows("SELECT version FROM jobs") == [(1,)]
 
 
+@pytest.mark.slow
 def test_job_is_created_run_with_input_copied_and_deleted(console: Console) -> None:
     name, client = f"new-{uuid.uuid4().hex[:8]}", console.platform.client
     definition = (

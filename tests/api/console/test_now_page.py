@@ -122,6 +122,7 @@ def test_runs_of_each_status_are_found_among_many_jobs(api: Api, monkeypatch) ->
         assert [run["status"] for run in runs] == selection
 
 
+@pytest.mark.slow
 def test_search_matches_common_words_too(api: Api) -> None:
     for name in ("invoice-4711", "invoice-4712", "invoice-815", "refund-4711"):
         run_of(api, api.job(name)["name"], "succeeded", 1)
@@ -156,6 +157,7 @@ def two_shards(sharded: str, redis_url: str, shard_urls: list[str]) -> Iterator[
         engine_for(url).dispose()
 
 
+@pytest.mark.slow
 def test_groups_of_several_databases_are_merged(two_shards: TestClient) -> None:
     (group,) = two_shards.get("/runs/summary?unresolved=true").json()["items"]
     assert (group["count"], group["jobs"], group["error"]) == (21, 6, "timeout of job-1")

@@ -48,6 +48,7 @@ def test_id_leads_to_its_page(api: Api) -> None:
     assert "<h1>nightly</h1>" in api.http.get("/ui/jobs/nightly").text
 
 
+@pytest.mark.slow
 def test_runs_are_found_by_a_part_of_the_name_in_any_case(api: Api) -> None:
     run = api.http.post(f"/jobs/{api.job('Nightly-Close')['jobId']}/runs").json()["runId"]
     assert run in api.http.get("/ui/runs?q=nightly-CLOSE").text

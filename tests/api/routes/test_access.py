@@ -137,6 +137,7 @@ def test_without_a_valid_token_nothing_is_shown(teams: Teams) -> None:
     problem(teams.http.get("/jobs", headers=admin), 401, "unauthenticated")
 
 
+@pytest.mark.slow
 def test_audit_log_records_every_change_and_its_actor(teams: Teams) -> None:
     editor_headers = teams.headers["a", Role.EDITOR]
     teams.http.patch("/jobs/name:one", json={"description": "new"}, headers=editor_headers)
@@ -195,6 +196,7 @@ def test_end_of_a_token_is_announced(teams: Teams) -> None:
     assert "tocsin-token-expires" not in teams.http.get("/jobs", headers=late).headers
 
 
+@pytest.mark.slow
 def test_operators_have_read_only_access_to_other_teams(teams: Teams) -> None:
     body = {"name": "dashboard", "role": "viewer", "allTeams": True}
     token = teams.http.post("/tokens", json=body, headers=teams.headers["default", Role.ADMIN]).json()
@@ -228,6 +230,7 @@ def test_other_teams_cannot_get_the_grant(teams: Teams) -> None:
         )
 
 
+@pytest.mark.slow
 def test_answer_of_a_workflow_is_shown_only_to_its_team(teams: Teams) -> None:
     own, stranger = (teams.headers[team, Role.ADMIN] for team in ("a", "b"))
     workflow = f"/workflows/{teams.ids['workflow_id']}"

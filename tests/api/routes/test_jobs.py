@@ -142,6 +142,7 @@ def test_delete_can_cancel_live_runs(api: Api) -> None:
     assert (ended["status"], ended["reason"]) == ("cancelled", "job_deleted")
 
 
+@pytest.mark.slow
 def test_lists_are_newest_first_filtered_and_paged(api: Api) -> None:
     for n in range(7):
         api.job(f"job-{n}", owner="a" if n % 2 else "b", labels={"team": "x", "n": str(n)}, paused=n == 3)
@@ -197,6 +198,7 @@ def test_conditional_get(api: Api) -> None:
     assert api.http.get("/jobs/name:nightly", headers={"if-none-match": '"2"'}).status_code == 200
 
 
+@pytest.mark.slow
 def test_dry_run_checks_everything_and_writes_nothing(api: Api) -> None:
     kept = api.job(schedule="@hourly")
     before = api.counts()

@@ -154,6 +154,7 @@ def test_time_that_is_not_fired_yet_counts(pipeline: Pipeline) -> None:
     assert pipeline.round() == 1
 
 
+@pytest.mark.slow
 def test_without_upstream_times_in_the_period_the_last_one_before_counts(pipeline: Pipeline) -> None:
     pipeline.job("extract", [2])
     pipeline.job("load", [3, 4], after="extract")
@@ -176,6 +177,7 @@ def test_skipped_time_is_covered_by_a_later_success(pipeline: Pipeline) -> None:
     assert pipeline.round() == 1
 
 
+@pytest.mark.slow
 def test_run_that_waited_too_long_is_skipped_with_the_reason(pipeline: Pipeline) -> None:
     pipeline.job("extract", [2])
     pipeline.job("load", [3], after={"jobs": "extract", "wait": "6h"})
@@ -191,6 +193,7 @@ def test_run_that_waited_too_long_is_skipped_with_the_reason(pipeline: Pipeline)
     assert answer["code"] == "upstream"
 
 
+@pytest.mark.slow
 def test_runs_that_wait_for_long_do_not_hold_up_others(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -206,6 +209,7 @@ def test_runs_that_wait_for_long_do_not_hold_up_others(
     assert [pipeline.round() for _ in range(3)].count(1) == 1
 
 
+@pytest.mark.slow
 def test_limits_apply_after_the_wait_and_two_nodes_start_one_run(pipeline: Pipeline) -> None:
     pipeline.job("extract", [2])
     pipeline.job("load", [3], after="extract", concurrency="skip")

@@ -78,6 +78,7 @@ def test_runs_are_filtered_by_run_and_job_fields(api: Api, runs: list[str]) -> N
     assert jobs == [["billing-a"], ["shop-b"], []]
 
 
+@pytest.mark.slow
 def test_events_report_each_status_change_once(api: Api, runs: list[str]) -> None:
     def past(statement: str) -> None:
         api.db.execute(f"UPDATE runs SET {statement} - interval '2 seconds'")  # type: ignore[arg-type]
@@ -96,6 +97,7 @@ def test_events_report_each_status_change_once(api: Api, runs: list[str]) -> Non
     problem(api.http.get("/events?after=yesterday"), 400, "bad_cursor")
 
 
+@pytest.mark.slow
 def test_event_streams_share_one_reader(api: Api, runs: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     shards = Settings(database_url=api.url).shards
     team, reads = JobFilter(namespace="default"), []
@@ -166,6 +168,7 @@ def test_filter_reports_its_number_of_matches(api: Api) -> None:
     problem(api.http.post("/jobs/batch", json={"action": "pause"}), 422, "validation")
 
 
+@pytest.mark.slow
 def test_many_runs_are_cancelled_and_repeated(api: Api, runs: list[str]) -> None:
     chosen = {"jobs": {"name": "shop-*"}, "status": ["scheduled"]}
     done = api.http.post(
@@ -190,6 +193,7 @@ def test_started_workflow_is_not_listed_as_a_job(api: Api) -> None:
     assert len(api.http.get("/runs").json()["items"]) == 1
 
 
+@pytest.mark.slow
 def test_every_list_continues_after_its_cursor(api: Api) -> None:
     for n in range(5):
         api.http.post("/tokens", json={"name": f"ci-{n}"})

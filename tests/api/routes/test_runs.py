@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
+import pytest
+
 from tests.support.api import Api, problem
 from tests.support.patience import PATIENCE
 from tests.support.run_states import set_status
@@ -108,6 +110,7 @@ def test_final_run_can_be_repeated(api: Api) -> None:
     assert again["runId"] != run["runId"]
 
 
+@pytest.mark.slow
 def test_retry_changes_the_task_of_the_new_run_only(api: Api) -> None:
     job = api.job(task={"http": {"url": "https://example.com/a", "json": {"b": 1, "a": 2}}})
     run = start(api)["runId"]

@@ -46,6 +46,7 @@ def test_secret_is_written_again_and_listed_without_its_value(api: Api) -> None:
     assert api.http.get("/secrets/db").status_code == 405
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [

@@ -34,6 +34,7 @@ def test_field_is_stored_apart_and_shown_where_it_is_used(api: Api) -> None:
     assert api.rows("SELECT count(*) FROM checks") == [(0,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("document", "pointer", "detail"),
     [

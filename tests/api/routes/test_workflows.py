@@ -81,6 +81,7 @@ def test_concurrent_requests_start_one_run(api: Api) -> None:
         api.http.post("/workflows/order-7/terminate", json={}).raise_for_status()
 
 
+@pytest.mark.slow
 def test_redrive_of_many_starts_the_newest_run_of_each_id(api: Api) -> None:
     older, newer, _ = _failed(api), _failed(api), _failed(api, "order-8")
     everything = {"filter": {}, "expect": 3}
@@ -93,6 +94,7 @@ def test_redrive_of_many_starts_the_newest_run_of_each_id(api: Api) -> None:
     assert _live(api) == 2
 
 
+@pytest.mark.slow
 def test_id_selects_an_older_run_that_was_redriven(api: Api) -> None:
     older, _ = _failed(api), _failed(api)
     api.http.post("/dead-letters/redrive", json={"runIds": [older]}).raise_for_status()
@@ -195,6 +197,7 @@ def test_rules_for_an_id_get_a_warning_without_one(api: Api, more: dict[str, Any
     assert "warnings" not in _post_start(api, **rules).json()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replaced", ["function", "arguments"])
 def test_retry_is_refused_if_it_would_repeat_a_later_start(api: Api, replaced: str) -> None:
     run = _failed(api)
@@ -206,6 +209,7 @@ def test_retry_is_refused_if_it_would_repeat_a_later_start(api: Api, replaced: s
     assert (detail, _live(api)) == (f"a later start of order-7 has replaced the {replaced} of {run}", 0)
 
 
+@pytest.mark.slow
 def test_redriven_run_without_a_history_keeps_its_arguments(api: Api) -> None:
     run, _ = _failed(api), _failed(api)
     _start(api, args=[99])
@@ -239,6 +243,7 @@ def test_start_that_replaces_a_run_warns_that_refuse_does_not_prevent_it(api: Ap
     assert "new idempotency keys" in warning["detail"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", [{}, {"status": "scheduled"}])
 def test_workflow_of_a_deleted_job_is_listed_under_its_run(api: Api, query) -> None:
     old = _start(api)

@@ -51,6 +51,7 @@ def start_beat(tmp_path: Path, database_url: str, private_broker: str) -> Iterat
         yield start
 
 
+@pytest.mark.slow
 def test_class_of_the_project_continues_in_another_beat(
     start_beat: StartBeat, team: Celery, tmp_path: Path, database_url: str
 ) -> None:
@@ -115,12 +116,14 @@ def test_redbeat_continues_in_another_beat_without_its_lock(start_beat: StartBea
     assert "Traceback" not in first.text() + second.text()
 
 
+@pytest.mark.slow
 def test_class_that_cannot_be_imported_stops_the_start(start_beat: StartBeat) -> None:
     beat = start_beat("wrong", "celery_beat.leased_app:Missing")
     assert beat.wait() == 1
     assert "beat_cannot_start: the scheduler class celery_beat.leased_app:Missing cannot be" in beat.text()
 
 
+@pytest.mark.slow
 def test_holder_that_hangs_loses_the_lease(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lease, "MAX_BUSY", 0.1)
     holder, other = (lease.Lease(database_url, "shop", 1.0) for _ in range(2))
@@ -133,6 +136,7 @@ def test_holder_that_hangs_loses_the_lease(database_url: str, monkeypatch: pytes
     other.release()
 
 
+@pytest.mark.slow
 def test_jobs_are_shared_with_the_other_schedulers(database_url: str) -> None:
     shards, now = parse_shards(database_url), datetime.now(UTC)
     entries = {name: {"task": "shop.note", "schedule": 60} for name in ("sent", "idle", "gone", "django-1")}

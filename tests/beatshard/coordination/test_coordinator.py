@@ -158,6 +158,7 @@ def test_first_member_holds_everything(harness: Harness) -> None:
     assert member.members() == {member.node_id}
 
 
+@pytest.mark.slow
 def test_second_member_gets_its_share_only_after_the_release(harness: Harness) -> None:
     first, second = harness.member(), harness.member()
     first.tick()

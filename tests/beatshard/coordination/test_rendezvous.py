@@ -59,6 +59,7 @@ def test_lost_zone_is_spread_evenly_over_the_other_zones() -> None:
         assert max(heirs.values()) < 1.8 * len(orphans) / 6, f"seed {seed}: {heirs}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 3, 4, 8])
 def test_shares_are_even(count: int) -> None:
     worst = 0.0

@@ -167,6 +167,7 @@ def test_leaving_member_is_replaced_immediately(zookeeper: str, make: Make) -> N
     assert took < SESSION / 2, "the others waited for the end of its session"
 
 
+@pytest.mark.slow
 def test_tick_has_seen_every_event_of_before(zookeeper: str, make: Make) -> None:
     leaving, staying = make(zookeeper), make(zookeeper)
     drive([leaving, staying], settled([leaving, staying]))

@@ -164,6 +164,7 @@ def test_signals_and_events_occur_once_with_the_real_destination(shop: Shop):
     assert [(event["uuid"], event["queue"], event["eta"]) for event in events] == [(task_id, shop.queue, eta)]
 
 
+@pytest.mark.slow
 def test_short_large_and_unusual_tasks_stay_with_celery(shop: Shop, caplog):
     app = shop.make_app(after=60)
     same = app.tasks["same"]
@@ -200,6 +201,7 @@ def test_invalid_options_raise_in_the_caller_as_without_the_hook(shop: Shop):
         assert errors[0] is errors[1]
 
 
+@pytest.mark.slow
 @only_rabbitmq
 def test_native_delayed_delivery_is_bypassed(shop: Shop):
     arguments = {"x-queue-type": "quorum"}
@@ -209,6 +211,7 @@ def test_native_delayed_delivery_is_bypassed(shop: Shop):
     assert (message.headers["id"], message.delivery_info["routing_key"]) == (task_id, "mail")
 
 
+@pytest.mark.slow
 @only_redis
 def test_priorities_follow_the_lists_of_the_app(shop: Shop):
     app = shop.make_app(broker_transport_options={"priority_steps": list(range(10)), "sep": ":"})

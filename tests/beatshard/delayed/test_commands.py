@@ -134,6 +134,7 @@ def test_maintenance_holds_due_tasks(shop: Shop):
     shop.wait_for(task_id, "sent")
 
 
+@pytest.mark.slow
 def test_deleted_queue_is_declared_again(shop: Shop):
     queue = Queue(shop.queue, Exchange(shop.queue, "topic"), routing_key="a.#", max_priority=5)
     app = shop.make_app(task_queues=[queue])

@@ -52,6 +52,7 @@ def test_revocation_reaches_only_its_team_and_its_app(shop: Shop, way: str) -> N
     assert cancelled_queues(shop) == {"own"}
 
 
+@pytest.mark.slow
 @only_redis
 def test_broadcast_reaches_the_apps_with_the_default_control_exchange(shop: Shop) -> None:
     apps = {team: shop.make_app(queue=team, team=team) for team in ("red", "blue")}

@@ -212,6 +212,7 @@ def test_schedules_of_one_eighth_of_a_second_are_due_together(stage: Stage) -> N
     assert sorted(delays) == [0, 0.125, 0.125, 0.25]
 
 
+@pytest.mark.slow
 def test_batches_stay_small_when_the_node_is_ahead_of_the_database(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:

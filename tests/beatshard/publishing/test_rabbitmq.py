@@ -127,6 +127,7 @@ def test_broker_short_of_memory_is_waited_for(rabbitmq_node: RabbitNode, rabbitm
     assert (counts.connections, counts.failures, counts.blocked) == (1, 0, 1)
 
 
+@pytest.mark.slow
 def test_queue_declared_with_other_arguments_is_used_unchanged(
     publisher: RabbitPublisher, rabbitmq_vhost: str
 ) -> None:

@@ -161,6 +161,7 @@ def test_failure_of_a_paused_job_is_reported(team: Team, job: UUID) -> None:
     assert team.titles() == [f"Failed: job ({CAUSE})", f"Closed, job paused: job ({CAUSE})"]
 
 
+@pytest.mark.slow
 def test_failed_time_of_a_backfill_stays_open_until_it_succeeds(team: Team, job: UUID) -> None:
     team.edit(job, paused=True)
     team.run(job, "failed", "connection", origin="backfill")
@@ -297,6 +298,7 @@ def test_only_the_deferred_recipient_is_retried(team: Team) -> None:
     assert [mail["Subject"] for mail in server.mails] == [f"Failed: job ({CAUSE})"] * 2
 
 
+@pytest.mark.slow
 def test_node_that_died_before_it_started_the_run(
     team: Team, job: UUID, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -312,6 +314,7 @@ def test_node_that_died_before_it_started_the_run(
     assert len(team.wait()) == team.count("runs WHERE task_kind = 'notice'") == 1
 
 
+@pytest.mark.slow
 def test_failure_that_commits_late_is_reported(team: Team, job: UUID) -> None:
     other = team.create("other", notify="alerts", task=OTHER)
     with connect(team.url) as slow, slow.transaction():
@@ -337,6 +340,7 @@ def test_events_count_once_if_a_node_dies_before_it_deletes_them(
     assert [body["count"] for body in team.wait(20, step=2)] == [2]
 
 
+@pytest.mark.slow
 def test_events_that_the_previous_release_has_read_are_not_repeated(team: Team, job: UUID) -> None:
     team.fail(job)
     team.db.execute(
@@ -347,6 +351,7 @@ def test_events_that_the_previous_release_has_read_are_not_repeated(team: Team, 
     assert [body["jobs"] for body in team.wait()] == [["other"]]
 
 
+@pytest.mark.slow
 def test_long_texts_and_a_failing_team_stop_no_other_message(team: Team, job: UUID) -> None:
     long_channel = team.create("long-channel", notify=secrets.token_hex(3000))
     unreadable = team.create("unreadable", namespace="broken", notify="alerts")

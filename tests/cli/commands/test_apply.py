@@ -77,6 +77,7 @@ def test_plan_for_programs(path: Path, known: ApiStub, cli: Cli) -> None:
     assert writes(known) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -253,6 +254,7 @@ def test_patch_leads_from_the_old_to_the_new(old: dict[str, object], new: dict[s
     assert merge_patch(new, new) == {}
 
 
+@pytest.mark.slow
 def test_warnings_of_a_changed_schedule_are_shown(path: Path, known: ApiStub, cli: Cli) -> None:
     path.write_text(FILE.replace("30 3 * * *", "30 3 8-14 * 1") + NEW)
     warning = f"{path}:3:12 #/schedule/cron: warning: day of month OR day of week"

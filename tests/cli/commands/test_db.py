@@ -40,6 +40,7 @@ def test_schema_of_a_later_release_stays_as_it_is(database_url: str) -> None:
     assert db("check", database_url)[:2] == (0, "0-1023\t9999\n")
 
 
+@pytest.mark.slow
 def test_user_without_privileges_is_advised_to_connect_as_the_owner(new_database: Callable[..., str]) -> None:
     url = new_database(migrated=False)
     with connect(url) as conn:
@@ -88,6 +89,7 @@ def test_upgrade_waits_for_a_locked_table_without_blocking_others(old: str) -> N
         assert upgrading.result()[:2] == (0, f"0-1023\t{head()}\n")
 
 
+@pytest.mark.slow
 def test_absent_database_is_6_and_bad_settings_are_7() -> None:
     code, out, err = db("check", "postgresql://127.0.0.1:1/none")
     assert (code, out) == (6, "")
@@ -118,6 +120,7 @@ def test_dry_run_lists_the_missing_migrations_and_changes_nothing(old: str, data
     assert db("check", old)[:2] == (1, "0-1023\t0004\n")
 
 
+@pytest.mark.slow
 def test_dry_run_reports_missing_rights(old: str) -> None:
     with role_without_tables(old) as url:
         code, _, error = tocsin("db", "upgrade", "--dry-run", TOCSIN_DATABASE_URL=url)

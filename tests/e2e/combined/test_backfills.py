@@ -60,6 +60,7 @@ def test_many_upstream_times_do_not_use_up_the_steps_of_a_backfill(tocsin: Deplo
     assert (backfill["total"], lacking[0], len(lacking)) == (1000, "extract-0 is paused", 20)
 
 
+@pytest.mark.slow
 def test_backfilled_run_with_upstream_jobs_knows_its_wait_and_loses_former_inputs(
     tocsin: Deployment,
 ) -> None:
@@ -76,6 +77,7 @@ def test_backfilled_run_with_upstream_jobs_knows_its_wait_and_loses_former_input
     assert tocsin.inputs("sync") == [{"extract": None}, {}]
 
 
+@pytest.mark.slow
 def test_backfilled_times_are_no_longer_missed(tocsin: Deployment) -> None:
     tocsin.job("a", "0 * * * *", catchUp="none")
     tocsin.at(START + 1.5 * HOUR)

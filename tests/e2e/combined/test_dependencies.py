@@ -46,6 +46,7 @@ def test_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:
     assert tocsin.inputs("load") == [{"extract": TWO}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shift", "day"), [("next", 2), (None, 0)])
 def test_moved_time_is_awaited_and_a_dropped_one_is_not(
     tocsin: Deployment, shift: str | None, day: int
@@ -201,6 +202,7 @@ def test_of_runs_that_are_released_together_skip_keeps_the_newest(tocsin: Deploy
     assert tocsin.statuses("load") == ["skipped", "skipped", "succeeded"]
 
 
+@pytest.mark.slow
 def test_runs_that_need_a_repair_are_read_rarely_and_together(
     tocsin: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -218,6 +220,7 @@ def test_runs_that_need_a_repair_are_read_rarely_and_together(
     assert reads == [60]
 
 
+@pytest.mark.slow
 def test_teams_take_turns(tocsin: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     tocsin.job("load", "* * * * *", after="extract", catchUp={"mode": "all"})
     tocsin.at(START)

@@ -88,6 +88,7 @@ def test_late_repair_recovers_the_breach(tocsin: Deployment) -> None:
     assert [breach["recoveredAt"][:19] for breach in tocsin.breaches("extract")] == ["2027-03-01T01:00:00"]
 
 
+@pytest.mark.slow
 def test_backfill_runs_a_repair_that_release_0_2_0_has_skipped(tocsin: Deployment) -> None:
     tocsin.job("load", "0 1 * * *", after="extract")
     fail_once(tocsin)

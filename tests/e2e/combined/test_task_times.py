@@ -59,6 +59,7 @@ def test_scheduled_and_backfilled_runs_get_their_times(tocsin: Deployment, kind:
     ]
 
 
+@pytest.mark.slow
 def test_arguments_of_a_started_workflow_stay_unchanged(tocsin: Deployment) -> None:
     tocsin.serve("order-1", "succeed")
     tocsin.request("POST", "/workflows", {"workflow": "shop.report", "id": "order-1", "args": [DATE]})
@@ -88,6 +89,7 @@ def test_manual_run_warns_if_it_replaces_a_scheduled_one(tocsin: Deployment) -> 
         assert [warning["code"] for warning in run.get("warnings", ())] == codes
 
 
+@pytest.mark.slow
 def test_retry_keeps_its_time_or_warns(tocsin: Deployment) -> None:
     tocsin.job("a", EVENING, "fail", task=task_with(DATE, "celery"))
     tocsin.at(START)

@@ -47,6 +47,7 @@ def test_pause_holds_unbegun_runs_until_the_resume(tocsin: Deployment, concurren
     assert tocsin.breaches("a") == []
 
 
+@pytest.mark.slow
 def test_held_run_outlives_the_retention_and_a_resume_by_the_previous_release(tocsin: Deployment) -> None:
     tocsin.job("a", ONCE)
     tocsin.has_worker = False
@@ -195,6 +196,7 @@ def test_catch_up_decides_under_skip(tocsin: Deployment, absent, mode, expected)
     assert called_hours(tocsin) == expected
 
 
+@pytest.mark.slow
 def test_late_runs_over_the_limit_are_notified(tocsin: Deployment, monkeypatch) -> None:
     monkeypatch.setattr(overlap_firing, "MAX_LATE_RUNS", 2)
     tocsin.channel("alerts")

@@ -54,6 +54,7 @@ def test_units_are_valid(machine: Path) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_units_are_isolated(machine: Path, name: str) -> None:
     done = _analyze(machine, "security", "--offline=yes", "--threshold=20", name)

@@ -78,6 +78,7 @@ def test_runs_are_summarized(
     assert "2 of 3 runs" in command("run summary -o json")[1]
 
 
+@pytest.mark.slow
 def test_calendar_counts_times(api: Api, client: Client, command: Command) -> None:
     api.job(schedule={"at": "2035-01-01T01:30:00Z"})
     start = datetime(2035, 1, 1, tzinfo=UTC)
@@ -100,6 +101,7 @@ def test_calendar_counts_times(api: Api, client: Client, command: Command) -> No
     assert "has no time on 2035-01-02" in command("why nightly 2035-01-02")[0][0]
 
 
+@pytest.mark.slow
 def test_only_a_line_feed_ends_an_event(api: Api, client: Client) -> None:
     """JSON leaves these characters as they are; `str.splitlines` ends a line at each."""
     text = "a\u2028b\u2029c\x85d\x0ce"

@@ -224,6 +224,7 @@ def test_forked_child_leaves_the_connection_to_its_parent(server: Server, user: 
     assert (len(server.requests), len(server.sockets)) == (3, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("no_proxy", "is_direct"),
     [("fd00::/8,[::1],::1/128", False), ("fe80::/10,127.0.0.0/8", True), ("http://127.0.0.1", True)],

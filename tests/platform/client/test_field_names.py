@@ -168,6 +168,7 @@ def test_model_in_a_job_is_refused_with_its_conversion(client: Client) -> None:
 async def transfer(account: str, owner: str = "bank", wait_timeout: float = 5) -> None: ...
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "start",
     [
@@ -202,6 +203,7 @@ def test_id_on_a_signal_warns(client: Client) -> None:
         client.start_workflow("shop.pay").with_options(id="tip-1").signal("tip", 5)
 
 
+@pytest.mark.slow
 def test_use_of_a_workflow_with_another_function_warns_its_caller(client: Client) -> None:
     client.start_workflow("shop.pay", id="order-7")
     with pytest.warns(UserWarning, match="shop.refund was not started") as caught:

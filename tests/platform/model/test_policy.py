@@ -101,6 +101,7 @@ def test_no_retry_after_the_last_attempt() -> None:
     assert decide_retry(POLICY, 5, status(500), 0.5) is None
 
 
+@pytest.mark.slow
 @given(st.integers(1, 100), st.floats(0, 1, exclude_max=True))
 def test_full_jitter_stays_between_zero_and_the_backoff(attempt: int, draw: float) -> None:
     full = POLICY.model_copy(update={"jitter": "full"})

@@ -191,6 +191,7 @@ def _offered(text: str) -> str:
     return offered[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [row["expression"] for row in ROWS if not _accepted(row) and row["expression"] not in UNKNOWN],

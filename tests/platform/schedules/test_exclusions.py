@@ -120,6 +120,7 @@ def test_times_equal_those_of_plain_rules(seed: int) -> None:
     assert schedules.count_between(schedule, START, end, 10_000) == (len(expected), False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["all", "latest", "none"])
 @pytest.mark.parametrize("seed", range(5))
 def test_after_an_outage_every_time_has_one_outcome(seed: int, mode: str) -> None:
@@ -200,6 +201,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mapping", "detail", "fix"), REFUSED, ids=[row[1][:30] for row in REFUSED])
 def test_refusals_name_the_reason(mapping: dict[str, Any], detail: str, fix: str) -> None:
     with pytest.raises(ScheduleError) as caught:

@@ -36,6 +36,7 @@ def test_suggestion_keeps_the_other_fields() -> None:
     assert hour.fix == "write `61 22-23,0-5 * * x`"
 
 
+@pytest.mark.slow
 def test_first_fault_is_the_refusal() -> None:
     for text in {row["expression"] for row in expression_rows()}:
         first = next(map(str, faults_of(text)), None)

@@ -105,6 +105,7 @@ def test_cancellation_of_the_workflow_passes_through_a_task_group() -> None:
     assert (done.cancelled, done.took) == (True, timedelta(seconds=10))
 
 
+@pytest.mark.slow
 def test_discarded_workflow_is_not_kept_by_anyio() -> None:
     execution = Execution(pipeline, RUN_ID)
     execution.answer([Event(kind=Kind.STARTED, at=START, data={"args": [10], "kwargs": {}})])

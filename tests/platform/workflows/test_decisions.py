@@ -81,6 +81,7 @@ async def poll(seen: int = 0, first: str = "") -> str:
     workflow.continue_as_new(seen, first=first)
 
 
+@pytest.mark.slow
 def test_workflow_that_continues_as_new_keeps_a_short_history() -> None:
     flow = start(poll)
     flow.advance("1h")

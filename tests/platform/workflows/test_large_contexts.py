@@ -74,6 +74,7 @@ async def shortens() -> list[int]:
             text = text[:10]
 
 
+@pytest.mark.slow
 def test_replay_repeats_the_error_of_arguments_that_are_too_large() -> None:
     assert run(shortens).result == [10, 10]
 
@@ -103,6 +104,7 @@ async def reads(chapters: list[int]) -> list[int]:
     return [*chapters, pages]
 
 
+@pytest.mark.slow
 def test_each_chapter_is_long_after_20_megabytes() -> None:
     assert run(reads, []).result == [8, 8]
 

@@ -90,6 +90,7 @@ async def collects_garbage() -> int:
     return await square(3)
 
 
+@pytest.mark.slow
 def test_garbage_collection_does_not_affect_other_workflows() -> None:
     gc.disable()
     try:

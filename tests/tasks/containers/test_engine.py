@@ -114,6 +114,7 @@ def test_renewed_registry_login_is_used_without_a_restart(
     assert [login["password"] for login in fake.logins] == ["monday", "tuesday"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("refusal", "error"),
     [
@@ -136,6 +137,7 @@ def test_refusal_that_passes_is_tried_again(
         pull(engine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("image", "server"), [(f"{REGISTRY}/app:1", REGISTRY), ("team/app", "https://index.docker.io/v1/")]
 )

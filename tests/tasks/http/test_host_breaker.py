@@ -61,6 +61,7 @@ def test_breaker_opens_allows_one_probe_and_closes() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_run_that_is_held_back_until_its_timeout_had_no_connection() -> None:
     """So that it comes again, as one that has tried."""
     port = reserve_port()

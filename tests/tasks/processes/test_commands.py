@@ -107,6 +107,7 @@ def test_secrets_reach_the_program_and_are_masked(platform: Platform) -> None:
     assert "sesame" not in f"{run} {lines}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "reason", "error"),
     [

@@ -108,6 +108,7 @@ def test_stopped_worker_costs_the_attempt(platform: Platform) -> None:
     assert result["status"] == "failed"
 
 
+@pytest.mark.slow
 def test_function_without_job_is_never_called(platform: Platform) -> None:
     run = call(platform, "undeclared")
 

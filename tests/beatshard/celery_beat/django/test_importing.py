@@ -84,6 +84,7 @@ def test_rows_are_compared_without_a_write(
     task("wrong", every=60, args="[")
     task("started", cron="0 4 29 2 *", start_time=now - DAY)
     entries = {"new": {"task": "shop.plain", "schedule": 77, "one_off": True}}
+    app.finalize()  # adds entries, which must not end up among those of this test
     monkeypatch.setitem(app.conf, "beat_schedule", entries)
     with CaptureQueriesContext(connection) as queries:
         assert run(["compare", "-A", "celery_beat.shop_app:app", "-o", "json"]) == 1

@@ -139,6 +139,7 @@ def _clock(instant: datetime) -> type[datetime]:
     return Clock
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
@@ -205,6 +206,7 @@ def berlin(site: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     time.tzset()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use_tz", [True, False])
 @pytest.mark.parametrize("aware", [True, False])
 def test_times_are_read_and_written_according_to_the_settings(

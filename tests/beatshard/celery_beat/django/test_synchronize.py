@@ -70,6 +70,7 @@ def test_invalid_row_stops_no_other(beat: Beat, task: Any, caplog: pytest.LogCap
     assert beat.jobs()["wrong"][1:3] == (False, None)
 
 
+@pytest.mark.slow
 def test_values_that_cannot_be_read_or_stored_stop_no_other_row(beat: Beat, task: Any) -> None:
     from django.db import connection
 
@@ -302,6 +303,7 @@ def test_jobs_and_runs_are_found_in_every_shard(beat: Beat, task: Any, sharded: 
         engine_for(shard.url).dispose()
 
 
+@pytest.mark.slow
 def test_projects_do_not_take_each_others_jobs(
     beat: Beat, task: Any, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -53,6 +53,7 @@ def test_every_kind_of_start_waits_for_the_limit_of_its_team(api: Api, settings:
     assert set(queue.limit_keys(api.db)) == {f"{OTHER_TEAM}/{key}" for key in keys}
 
 
+@pytest.mark.slow
 def test_quota_holds_only_the_runs_of_its_team(api: Api, settings: Settings) -> None:
     with other_team(api, settings) as other:
         for team in (api, other):

@@ -121,6 +121,7 @@ def test_bad_items_do_not_affect_their_neighbours(api: Api) -> None:
     assert api.counts()["jobs"] == len(api.rows("SELECT FROM audit_events")) == 6
 
 
+@pytest.mark.slow
 def test_repeated_batch_performs_only_the_missing_items(api: Api) -> None:
     assert post(api, "/workflows", {**PAY, "id": "busy"}).status_code == 201
     body = {"items": [PAY, {**PAY, "id": "busy"}, PAY]}
@@ -156,6 +157,7 @@ def test_concurrent_requests_with_one_key_start_one_workflow(api: Api) -> None:
     problem(post(api, "/workflows", {**PAY, "args": []}, "key"), 422, "key_reused")
 
 
+@pytest.mark.slow
 def test_locked_name_delays_only_its_own_request(api: Api) -> None:
     job = api.job("locked")
     with connect(api.url, autocommit=False) as other, ThreadPoolExecutor(1) as pool:

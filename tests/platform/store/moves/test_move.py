@@ -546,6 +546,7 @@ def test_node_loses_the_range_and_nothing_else(sharded: str, dbs: Databases) -> 
     assert {run.job_id for run in done.runs} == inside
 
 
+@pytest.mark.slow
 def test_queued_runs_are_republished_regardless_of_clocks(sharded: str, dbs: Databases) -> None:
     """The source's clock is ahead: the watermark and the queued run lie beyond the target's now."""
     bench = Bench(dbs[0])
@@ -575,6 +576,7 @@ def test_copies_of_one_database_are_refused(new_database: Any) -> None:
         moved(f"0-511={urls[0]},512-1023={urls[1]}")
 
 
+@pytest.mark.slow
 def test_concurrent_move_is_rejected(sharded: str) -> None:
     def second(point: str) -> None:
         if point == "move-past-copied":

@@ -162,6 +162,7 @@ def test_space_of_other_runs_is_returned_once(history: History) -> None:
     assert history.conn.execute(storage, name).fetchall() == [(size, file)]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("either_method")
 def test_runs_started_during_the_removal_are_kept(history: History) -> None:
     workflow, repeated = history.run("scheduled", task_kind="workflow"), history.run()
@@ -174,6 +175,7 @@ def test_runs_started_during_the_removal_are_kept(history: History) -> None:
         assert history.keys(table) == {workflow, repeated, activity}
 
 
+@pytest.mark.slow
 def test_open_writer_postpones_the_removal(history: History, database_url: str) -> None:
     workflow, other = history.run("scheduled", task_kind="workflow"), history.run()
     history.conn.execute(f"DROP TABLE {', '.join(f'{t}_{history.day + DAY:%Y%m%d}' for t in days.DAILY)}")
@@ -204,6 +206,7 @@ def test_shard_move_suspends_removal(history: History, database_url: str) -> Non
     assert history.keys() == history.keys("run_outputs") == {activity}
 
 
+@pytest.mark.slow
 def test_removed_runs_leave_the_dead_letters(history: History) -> None:
     late = history.run("failed", finished_at=datetime.now(UTC))
     history.run("failed")
@@ -226,6 +229,7 @@ def test_outputs_stay_while_a_workflow_or_its_reset_can_read_them(history: Histo
     assert history.keys() == kept | {other}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_first_chapter", [False, True])
 def test_work_of_deleted_chapters_has_its_own_retention(history: History, has_first_chapter: bool) -> None:
     workflow = history.run("scheduled", task_kind="workflow")

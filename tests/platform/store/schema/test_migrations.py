@@ -250,6 +250,7 @@ def test_every_statement_that_blocks_others_has_a_lock_timeout(new_database: Cal
     }
 
 
+@pytest.mark.slow
 def test_events_from_before_the_upgrade_are_kept(new_database: Callable[..., str]) -> None:
     with engine_for(new_database(migrated=False)).connect() as connection:
         command.upgrade(migrate.config(connection), "0048")

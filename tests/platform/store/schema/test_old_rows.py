@@ -177,6 +177,7 @@ def purge(url: str, rule: str) -> int:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["specs", "one_off_jobs"])
 def test_row_stays_if_an_open_transaction_begins_to_use_it(store: Store, rule: str) -> None:
     ref = store.one_off("once")

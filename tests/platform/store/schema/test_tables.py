@@ -94,6 +94,7 @@ def test_every_key_leads_with_the_partition(database_url: str) -> None:
     assert {table for table, column in rows if column != "partition_id"} <= GLOBAL
 
 
+@pytest.mark.slow
 def test_upgrading_twice_changes_nothing(database_url: str) -> None:
     with connect(database_url) as conn:
         before = conn.execute("SELECT count(*), max(epoch) FROM partitions").fetchone()
@@ -112,6 +113,7 @@ def test_shard_gets_the_partitions_of_its_range_only(new_database: Callable[...,
         )
 
 
+@pytest.mark.slow
 def test_days_are_made_once_and_ahead(database_url: str) -> None:
     migrate.upgrade(database_url)
     today = datetime.now(UTC).date()
@@ -122,6 +124,7 @@ def test_days_are_made_once_and_ahead(database_url: str) -> None:
         assert days.ensure(connection, [far]) == []
 
 
+@pytest.mark.slow
 def test_day_that_an_older_release_made_or_dropped_is_completed(database_url: str) -> None:
     migrate.upgrade(database_url)
     today = datetime.now(UTC).date()
@@ -159,6 +162,7 @@ def test_outputs_go_before_the_history(database_url: str) -> None:
         assert conn.execute("SELECT count(*) FROM runs").fetchone() == (2,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "dropped"), [("succeeded", True), ("running", False), ("scheduled", False)]
 )

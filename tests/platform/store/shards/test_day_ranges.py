@@ -38,6 +38,7 @@ def test_groups_have_few_days_and_every_item() -> None:
     assert groups(keys, lambda key: key) == [keys[:-2], keys[-2:]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("oldest_first", [False, True])
 def test_scan_reads_each_day_once_and_releases_its_locks(table: Table, oldest_first: bool) -> None:
     ages = [0, 1, 3, 2 + MAX_DAYS, 3 + MAX_DAYS, 300]

@@ -61,6 +61,7 @@ def test_address_keeps_its_parameters_and_leaves_the_schema_to_the_session(url: 
     assert ("search_path" in conninfo, parsed_schema) == (False, schema or None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_defaults_of_the_database_change_no_result(database_url: str, is_pooled: bool, request) -> None:
     with connect(database_url) as conn:

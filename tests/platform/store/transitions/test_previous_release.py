@@ -35,6 +35,7 @@ def test_column_follows_the_writes_of_the_previous_release(table: Table, suspens
     assert table.read(key, "suspension") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suspension", FORMS)
 def test_this_release_writes_both_forms_without_the_trigger(
     table: Table, database_url: str, suspension: str

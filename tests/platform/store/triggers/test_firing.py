@@ -256,6 +256,7 @@ def test_batch_prepares_only_the_plans_of_its_partitions(bench: Bench) -> None:
     assert [len(call.args[0]) for call in plan_arrays.call_args_list] == [len(result.runs)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["allow", "skip"])
 @pytest.mark.parametrize("has_looked_ahead", [True, False])
 def test_next_time_is_reported_only_for_the_partition_of_its_job(

@@ -63,6 +63,7 @@ def test_paused_or_ended_workflow_is_refused(world: Workflows, api: Api) -> None
     problem(api.http.post("/workflows/order/retry-now"), 409, "workflow_ended")
 
 
+@pytest.mark.slow
 def test_concurrent_pause_is_not_overtaken(world: Workflows, api: Api) -> None:
     workflow, _ = _backing_off(world, "order")
     pause = "SELECT tell_workflow(partition_id, job_id, scheduled_at, 'pause', 'pause', '{}') FROM runs WHERE own IS NULL"
@@ -70,6 +71,7 @@ def test_concurrent_pause_is_not_overtaken(world: Workflows, api: Api) -> None:
         after_commit(api.db, pause, partial(as_api, api.url, retries.retry_now, workflow))
 
 
+@pytest.mark.slow
 def test_another_team_cannot_retry(world: Workflows, api: Api, settings: Settings) -> None:
     workflow, key = _backing_off(world, "order")
     with other_team(api, settings) as other:
@@ -77,6 +79,7 @@ def test_another_team_cannot_retry(world: Workflows, api: Api, settings: Setting
     assert _state(world, key) == ("scheduled", 1)
 
 
+@pytest.mark.slow
 def test_run_that_is_requested_or_passed_on_wakes_the_nodes(world, database_url) -> None:
     order = world.start("order")
     with connect(database_url) as listener:

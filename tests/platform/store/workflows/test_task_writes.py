@@ -55,6 +55,7 @@ def test_events_need_the_token_and_the_attempt(
     assert count_events(table) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("write", "workflows"), [(finish, 1), (finish, 2), (append, 1)])
 def test_events_are_not_stored_if_the_lease_is_lost_concurrently(
     table: Table, database_url: str, write: Any, workflows: int
@@ -97,6 +98,7 @@ def test_lost_lease_changes_no_label_and_drops_no_activity(
         assert (table.read(lease.key, "labels"), table.read(own_run(lease.key, 1))) == (labels, status)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("events", "labels", "status"),
     [
