@@ -109,7 +109,7 @@ def test_documented_broker_url_has_the_documented_user_and_virtual_host() -> Non
     assert accounts == set(re.findall(r"set_permissions -p (\S+) (\S+)", _PAGE))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_passwords_rotate_without_a_missed_run(
     database: psycopg.Connection, databases: Databases, rabbitmq_node: RabbitNode, receiver: Receiver
 ) -> None:

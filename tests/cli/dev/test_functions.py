@@ -20,7 +20,6 @@ def module(**jobs: list[str]) -> str:
     return "\n".join(lines)
 
 
-@pytest.mark.long
 def test_job_of_a_removed_function_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOCSIN_FUNCTIONS", "chores")
     arguments = ("--no-sample", "--data", str(tmp_path / "data"))

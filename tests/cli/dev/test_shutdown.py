@@ -67,7 +67,7 @@ def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: P
         dev.assert_gone(before)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()

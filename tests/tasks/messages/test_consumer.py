@@ -164,7 +164,7 @@ def test_full_worker_leaves_messages_to_one_that_is_not(
         assert table.wait(receiver, key, "succeeded") == "succeeded"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_message_waits_as_long_as_the_consumer_timeout(
     tmp_path: Path, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:

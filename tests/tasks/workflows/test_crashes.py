@@ -15,7 +15,6 @@ from tocsin.crash_points import POINTS
 WORKERS = [name for name in POINTS if name.startswith(("step-", "activity-", "attempt-"))]
 
 
-@pytest.mark.ci_cases("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("half", [0, 1])
 def test_workers_can_die_at_every_crash_point(shop: Shop, half: int) -> None:

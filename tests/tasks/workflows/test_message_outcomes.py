@@ -53,7 +53,7 @@ def test_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incident
     assert incidents.answer("order", "update", "add", id="second") == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> None:
     worker = incidents.worker()
     run = incidents.start("wallet")
