@@ -47,6 +47,7 @@ SECTIONS = {
     "Workflows": _of(tocsin, "workflow activity durable")
     | _of(definitions, "Workflow Activity")
     | _of(decorators, "WorkflowInfo WorkflowHandle")
+    | _of(tocsin, "ChildHandle")
     | _of(activity_context, "ActivityInfo"),
     "Tests of workflows": _of(testing, "run start replay Flow Done Slow", "testing.")
     | {"Environment": Environment},

@@ -61,6 +61,7 @@ pytest_plugins = [
         "sharded_api",
         "workers",
         "workflows",
+        "families",
     )
 ]
 

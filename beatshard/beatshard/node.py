@@ -37,6 +37,8 @@ from beatshard.publishing.rabbitmq import RabbitPublisher
 from beatshard.services.backfills import Backfiller
 from beatshard.services.cluster_state import StateReader
 from beatshard.services.dependencies import UpstreamWatcher
+from beatshard.services.links import LinkRelay
+from beatshard.services.lost_messages import LostMessages
 from beatshard.services.notifications import Notifier
 from beatshard.services.periodic_service import PeriodicService
 from beatshard.services.permits import PermitGranter
@@ -136,8 +138,10 @@ class Node:
             ShardLoop(shard, settings, self.coordinator, self.publisher) for shard in settings.shards.shards
         ]
         settings.shards.watch(self._wake_all)
-        granter = PermitGranter(self.loops, settings)
-        listeners = [TriggerListener(loop.shard, (loop.wake, granter.wake)) for loop in self.loops]
+        granter, relay = PermitGranter(self.loops, settings), LinkRelay(self.loops, settings)
+        listeners = [
+            TriggerListener(loop.shard, (loop.wake, granter.wake), relay.wake) for loop in self.loops
+        ]
         self.state = StateReader(self.loops, settings)
         if settings.delayed_broker_url:
             app_broker = settings.with_broker(settings.delayed_broker_url)
@@ -149,7 +153,9 @@ class Node:
         self.services: list[PeriodicService] = [
             Retention(self.loops, settings),
             Sweeper(self.loops, settings),
+            *([] if is_amqp(settings.broker_urls[0]) else [LostMessages(self.loops, settings)]),
             granter,
+            relay,
             ServiceLevels(self.loops, settings),
             Notifier(self.loops, settings),
             Backfiller(self.loops, settings),

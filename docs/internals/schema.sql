@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0059. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0061. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -48,15 +48,15 @@ CREATE TABLE jobs (
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_deleted ON jobs (deleted_at) WHERE deleted_at IS NOT NULL;
 -- For store/dependencies/sql.py (JOBS); store/jobs/listing.py (deleted_ids); store/jobs/records.py
--- (deleted_namesake); store/workflows/listing.py (_with_few_jobs); celery_beat/synchronize.py (_DELETED).
+-- (deleted_namesake); celery_beat/synchronize.py (_DELETED).
 CREATE INDEX jobs_deleted_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NOT NULL;
 -- For store/jobs/listing.py (conditions); store/jobs/search.py (_of_state, _indexed); store/runs/recent.py
--- (few_jobs); store/workflows/listing.py (_with_few_jobs).
+-- (few_jobs); store/workflows/listing_sql.py (FEW_BY_NAME).
 CREATE INDEX jobs_filters ON jobs (namespace, paused, task_kind, owner) WHERE deleted_at IS NULL;
 -- For diagnosis/waiting_work.py (_EXISTING); store/access/usage.py (_AMONG); store/dependencies/neighbours.py
 -- (neighbours); store/dependencies/sql.py (JOBS); store/dependencies/uses.py (check_circle); store/jobs/listing.py
 -- (_page_conditions, by_names); store/jobs/records.py (get); store/jobs/sql.py (INSERTS);
--- store/notifications/channels.py (_CHANNEL); store/workflows/lookup.py (run_of); routes/job_checks.py
+-- store/notifications/channels.py (_CHANNEL); store/workflows/lookup.py (_CURRENT); routes/job_checks.py
 -- (excluded_now).
 CREATE UNIQUE INDEX jobs_name ON jobs (partition_id, namespace, name) WHERE deleted_at IS NULL;
 -- For store/runs/backlog.py (_USED).
@@ -66,8 +66,8 @@ CREATE INDEX jobs_notify ON jobs (namespace, updated_at) WHERE extras ? 'notify'
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_once ON jobs (updated_at) WHERE (definition -> 'schedule') ? 'at' AND deleted_at IS NULL;
 -- Only on servers that have the extension pg_trgm. For store/jobs/listing.py (has_trigram, search_conditions,
--- _page_conditions); store/jobs/search.py (_indexed); store/runs/recent.py (few_jobs); store/workflows/listing.py
--- (_with_few_jobs).
+-- _page_conditions); store/jobs/search.py (_indexed); store/runs/recent.py (few_jobs); store/workflows/listing_sql.py
+-- (FEW_BY_NAME).
 CREATE INDEX jobs_search ON jobs USING gin (name gin_trgm_ops) WITH (gin_pending_list_limit='128') WHERE deleted_at IS NULL;
 -- For store/scheduled_times/due_jobs.py (_earliest_jobs); store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_spec ON jobs (spec_id) WHERE spec_id IS NOT NULL;
@@ -77,6 +77,7 @@ CREATE INDEX jobs_spec ON jobs (spec_id) WHERE spec_id IS NOT NULL;
 -- celery_beat/django_state.py (_JOBS).
 CREATE INDEX jobs_team ON jobs (namespace, job_id) WHERE deleted_at IS NULL;
 CREATE TRIGGER record_event AFTER INSERT OR UPDATE OF paused, updated_at ON jobs FOR EACH ROW WHEN (new.paused AND new.extras ? 'notify') EXECUTE FUNCTION record_job_event('pause');
+CREATE TRIGGER workflow_edited AFTER UPDATE OF definition ON jobs FOR EACH ROW WHEN ((old.definition #>> '{task,workflow,name}'::text[]) <> (new.definition #>> '{task,workflow,name}'::text[])) EXECUTE FUNCTION workflow_edited();
 
 -- What is due next: the next time of each schedule, and each run that waits to be queued.
 CREATE TABLE triggers (
@@ -100,8 +101,9 @@ CREATE TABLE triggers (
 -- (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END);
 -- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
 -- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/edits.py
--- (LIVE_TIMES, RESUME); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS);
--- store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
+-- (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN); store/workflows/messages.py (_IS_WAITING);
+-- store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py (CONTINUE); store/workflows/waits.py
+-- (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.
@@ -162,14 +164,13 @@ CREATE TABLE runs (
     suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
--- For store/workflows/listing.py (_WORKFLOW, _NEWEST_CHILD, page).
 CREATE INDEX runs_children ON runs (created_at, job_id, scheduled_at) WHERE task_kind = 'workflow' AND origin = 'workflow';
 -- For store/schema/kept_runs.py (LATE, _IN_RETENTION).
 CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) > '01:00:00'::interval;
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
--- store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL);
--- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
--- (LIVE_TIMES); celery_beat/django_state.py (_UNSENT).
+-- store/concurrency/sql.py (_IS_STOPPING); store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED);
+-- store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py
+-- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
 -- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
 -- (RELEASE_OF_JOBS); store/runs/cancellation.py (release_next); store/runs/summary.py; store/runs/wait_causes.py
@@ -179,12 +180,12 @@ CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (stat
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
 -- (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
--- For diagnosis/waiting_work.py (_TEAMS); store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED);
--- store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE);
--- store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
+-- For diagnosis/waiting_work.py (_TEAMS); store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED,
+-- RECENTLY_QUEUED); store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py
+-- (_QUEUED, ACTIVE); store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
 -- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
--- (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing.py (_BUSY_PARTITIONS,
--- _stuck_keys); store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
+-- (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing_sql.py (_BUSY_PARTITIONS,
+-- stuck); store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
 -- store/shards/async_connections.py (_SESSION).
@@ -195,9 +196,9 @@ CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) =
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- Read by nodes of 0.3.0.
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
--- For diagnosis/waiting_work.py (_TEAMS); store/workflows/listing.py (_NEWEST_CHILD, WorkflowFilter, page, count,
--- _first_of, _stuck_keys); store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_OLDEST, _COUNT,
--- _UNBEGUN, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
+-- For diagnosis/waiting_work.py (_TEAMS); store/workflows/listing.py (WorkflowFilter, _Search);
+-- store/workflows/listing_sql.py (of_state, stuck); store/workflows/live_histories.py (_PAGE);
+-- store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;
 ALTER TABLE runs ADD CONSTRAINT runs_status CHECK ( CASE WHEN finished_at IS NULL THEN status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']) ELSE status = ANY (ARRAY['succeeded', 'failed', 'cancelled', 'skipped']) END) NOT VALID;
@@ -209,6 +210,8 @@ CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (n
 CREATE TRIGGER previous_release AFTER UPDATE ON runs FOR EACH ROW WHEN (new.suspension IS DISTINCT FROM CASE WHEN new.status = 'running' AND starts_with(new.lease_owner, 'callback:') THEN 'callback' WHEN new.reason = 'handed_over' AND new.finished_at IS NULL THEN CASE new.error WHEN 'its workflow is paused' THEN 'pause' WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' ELSE NULL END ELSE NULL END) EXECUTE FUNCTION suspension_from_previous_release();
 CREATE TRIGGER record_event AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN (new.status = 'skipped' AND (new.reason = 'upstream' OR new.reason = 'replaced' AND new.attempt = 1)) EXECUTE FUNCTION record_job_event('skip');
 CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
+CREATE TRIGGER workflow_restarted AFTER UPDATE OF task_kind, past_attempts, stands_for ON runs FOR EACH ROW WHEN (new.task_kind = 'workflow' AND (new.own IS NULL OR new.origin = 'workflow') AND (old.task_kind <> 'workflow' OR old.past_attempts IS DISTINCT FROM new.past_attempts OR old.stands_for IS DISTINCT FROM new.stands_for)) EXECUTE FUNCTION workflow_started();
+CREATE TRIGGER workflow_started AFTER INSERT ON runs FOR EACH ROW WHEN (new.task_kind = 'workflow' AND (new.own IS NULL OR new.origin = 'workflow')) EXECUTE FUNCTION workflow_started();
 
 -- Copies of the live runs of old days, which triggers write; see `store/schema/live_runs.py`.
 CREATE TABLE old_live_runs (
@@ -335,8 +338,60 @@ CREATE TABLE workflow_jobs (
 );
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX workflow_jobs_age ON workflow_jobs (created_at) WHERE sort <> 'job';
--- For store/workflows/listing.py (page).
+-- Read by API processes of 0.4.0.
 CREATE INDEX workflow_jobs_newest ON workflow_jobs (created_at, job_id) WHERE sort <> 'hidden';
+
+-- Identity of each run of a workflow, however it was started; written by triggers.
+CREATE TABLE workflows (
+    partition_id smallint NOT NULL,
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    namespace text NOT NULL,
+    name text NOT NULL,  -- of the job of its root
+    path text NOT NULL,  -- IDs below the root, such as `/ship/3`; empty for the root itself
+    function text NOT NULL,
+    started_at timestamptz NOT NULL,  -- creation of the run
+    root_job uuid NOT NULL,  -- The run at the top of its parents; itself without a parent.
+    root_at timestamptz NOT NULL,
+    repair_job uuid NOT NULL,  -- The run whose reset repairs this one: the nearest one that no parent awaits.
+    repair_at timestamptz NOT NULL,
+    lineage uuid NOT NULL,  -- the same for a run and all its resets
+    parent_lineage uuid,
+    -- Whether the name of its job selects this run; true for children. Concurrent starts of a declared job may leave
+    -- two such runs until its next one, because a start never waits for a lock here.
+    is_current boolean NOT NULL,
+    replaced_by_job uuid,  -- The newest run that continues or repeats this one.
+    replaced_by_at timestamptz,
+    linked_job uuid,  -- Of a link: the workflow that it stands for; see `store/workflows/links.py`.
+    linked_at timestamptz,
+    PRIMARY KEY (partition_id, job_id, scheduled_at)
+);
+-- For store/schema/old_rows.py (RULES).
+CREATE INDEX workflows_age ON workflows (started_at);
+-- For store/workflows/listing_sql.py (FEW_BY_NAME); store/workflows/lookup.py (_CHILD).
+CREATE INDEX workflows_children ON workflows (parent_lineage, "right"(path, 200)) WHERE parent_lineage IS NOT NULL;
+-- For store/workflows/lookup.py (_CURRENT).
+CREATE INDEX workflows_current ON workflows (job_id) WHERE is_current AND path = '';
+-- For store/workflows/listing_sql.py (FEW_OF_TEAM, CURRENT).
+CREATE INDEX workflows_team ON workflows (namespace, is_current, started_at, job_id, scheduled_at);
+
+-- Parents of workflows that have an ID of their own, in the partition of that ID.
+CREATE TABLE workflow_links (
+    partition_id smallint NOT NULL,
+    lineage uuid NOT NULL,  -- of the link
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    link_job uuid NOT NULL,  -- The newest run of the link, in the partition of the parent.
+    link_at timestamptz NOT NULL,
+    parent_run text,  -- NULL: the parent has not started the workflow, and only waits for it
+    parent_id text,
+    is_due boolean NOT NULL DEFAULT false,  -- The workflow has ended, and no node has woken the link yet.
+    PRIMARY KEY (partition_id, lineage)
+);
+-- For store/workflows/link_wakeups.py (_DUE).
+CREATE INDEX workflow_links_due ON workflow_links (partition_id) WHERE is_due;
+-- For store/workflows/links.py (_STARTER); store/workflows/lookup.py (ID_COLUMNS).
+CREATE INDEX workflow_links_run ON workflow_links (job_id, scheduled_at);
 
 -- Ranges of scheduled times that have no run.
 CREATE TABLE gaps (
@@ -959,6 +1014,12 @@ AS $function$
         )::bigint * interval '1 microsecond'
     $function$;
 
+CREATE FUNCTION lineage_of(job uuid, at timestamp with time zone)
+ RETURNS uuid
+ LANGUAGE sql
+ STABLE PARALLEL SAFE
+AS $function$ SELECT md5(job::text || (extract(epoch FROM at) * 1000000)::int8::text)::uuid $function$;
+
 CREATE FUNCTION live_horizon()
  RETURNS timestamp with time zone
  LANGUAGE plpgsql
@@ -1015,6 +1076,68 @@ BEGIN
     INSERT INTO job_events SELECT partition_id, job_id, key_at, event_source, namespace, written_at FROM jobs
     WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND extras ? 'notify' AND deleted_at IS NULL ON CONFLICT DO NOTHING;
     RETURN NULL;
+END $function$;
+
+CREATE FUNCTION record_workflow(part smallint, job uuid, at timestamp with time zone, created timestamp with time zone, own jsonb, rerun_of timestamp with time zone, stands_for timestamp with time zone, is_live boolean)
+ RETURNS workflows
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+AS $function$
+DECLARE
+    w workflows; parent workflows; earlier workflows; of_parent jsonb; continued text;
+BEGIN
+    SELECT namespace, name, coalesce(definition #>> '{task,workflow,name}', '')
+    INTO w.namespace, w.name, w.function FROM jobs WHERE partition_id = part AND job_id = job;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    w.partition_id := part; w.job_id := job; w.scheduled_at := at; w.started_at := created; w.path := '';
+    w.root_job := job; w.root_at := at; w.repair_job := job; w.repair_at := at;
+    w.lineage := lineage_of(job, at); w.is_current := true;
+    IF own IS NOT NULL THEN
+        w.function := coalesce(
+            own #>> '{task,workflow,start,workflow}', own #>> '{task,workflow,name}', '');
+        of_parent := coalesce(own -> 'of', own -> 'parent');
+        continued := own #>> '{task,workflow,runId}';
+        IF continued IS NOT NULL THEN
+            earlier := workflow_of(part, substr(continued, 5, 32)::uuid, timestamptz 'epoch'
+                + (('x00' || right(continued, 14))::bit(64)::int8 || ' microseconds')::interval, at);
+        END IF;
+        parent := workflow_of(part, (of_parent ->> 'job')::uuid, (of_parent ->> 'at')::timestamptz, at);
+        IF parent.job_id IS NOT NULL THEN
+            w.path := parent.path || '/' || coalesce(own ->> 'id', own ->> 'seq');
+            w.root_job := parent.root_job; w.root_at := parent.root_at; w.parent_lineage := parent.lineage;
+            IF own ? 'of' THEN
+                w.repair_job := parent.repair_job; w.repair_at := parent.repair_at;
+            END IF;
+        END IF;
+        w.lineage := coalesce(earlier.lineage, w.lineage);
+    ELSIF rerun_of IS NOT NULL THEN
+        earlier := workflow_of(part, job, rerun_of, at);
+        IF stands_for IS NOT NULL THEN
+            w.lineage := coalesce(earlier.lineage, lineage_of(job, stands_for));
+        END IF;
+    END IF;
+    IF earlier.job_id IS NOT NULL THEN
+        UPDATE workflows SET replaced_by_job = job, replaced_by_at = at
+        WHERE partition_id = part AND job_id = earlier.job_id AND scheduled_at = earlier.scheduled_at
+          AND (replaced_by_at >= at) IS NOT TRUE;
+    END IF;
+    IF own IS NULL AND EXISTS (
+        SELECT FROM workflows WHERE partition_id = part AND job_id = job AND scheduled_at > at) THEN
+        w.is_current := is_live AND EXISTS (
+            SELECT FROM workflow_jobs WHERE partition_id = part AND job_id = job AND sort = 'started');
+    END IF;
+    INSERT INTO workflows SELECT w.* ON CONFLICT (partition_id, job_id, scheduled_at)
+    DO UPDATE SET lineage = excluded.lineage, is_current = excluded.is_current;
+    IF own IS NULL AND w.is_current THEN
+        UPDATE workflows SET is_current = false WHERE ctid = ANY(ARRAY(
+            SELECT ctid FROM workflows WHERE job_id = job AND is_current AND path = '' AND scheduled_at <> at
+            FOR NO KEY UPDATE SKIP LOCKED));
+    END IF;
+    RETURN w;
 END $function$;
 
 CREATE FUNCTION refuse_moved()
@@ -1092,9 +1215,22 @@ AS $function$
         RETURN true;
     END $function$;
 
+CREATE FUNCTION workflow_edited()
+ RETURNS trigger
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    UPDATE workflows w SET function = NEW.definition #>> '{task,workflow,name}'
+    WHERE w.partition_id = NEW.partition_id AND w.job_id = NEW.job_id AND w.scheduled_at = ANY(ARRAY(
+        SELECT scheduled_at FROM live_runs
+        WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND started_at IS NULL));
+    RETURN NULL;
+END $function$;
+
 CREATE FUNCTION workflow_ended()
  RETURNS trigger
  LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
 AS $function$
     BEGIN
         PERFORM drop_own_runs(NEW.partition_id, own_job_id(NEW.partition_id, NEW.job_id, NEW.scheduled_at),
@@ -1104,8 +1240,44 @@ AS $function$
         IF FOUND THEN
             PERFORM release_paused_runs(NEW.partition_id, own_job_id(NEW.partition_id, NEW.job_id, NEW.scheduled_at));
         END IF;
+        UPDATE workflow_links SET is_due = true WHERE job_id = NEW.job_id AND scheduled_at = NEW.scheduled_at;
+        IF FOUND THEN
+            PERFORM pg_notify('tocsin', 'links');
+        END IF;
         RETURN NULL;
     END $function$;
+
+CREATE FUNCTION workflow_of(part smallint, job uuid, at timestamp with time zone, before timestamp with time zone)
+ RETURNS workflows
+ LANGUAGE plpgsql
+AS $function$
+DECLARE w workflows;
+BEGIN
+    IF (at < before) IS NOT TRUE THEN
+        RETURN NULL;
+    END IF;
+    SELECT * INTO w FROM workflows WHERE partition_id = part AND job_id = job AND scheduled_at = at;
+    IF NOT FOUND THEN
+        EXECUTE 'SELECT w.* FROM runs r, record_workflow(r.partition_id, r.job_id, r.scheduled_at, r.created_at, r.own, r.rerun_of,
+            r.stands_for, r.finished_at IS NULL) w
+                 WHERE r.partition_id = $1 AND r.job_id = $2 AND r.scheduled_at = $3 AND r.task_kind = $4'
+        INTO w USING part, job, at, 'workflow';
+    END IF;
+    RETURN w;
+END $function$;
+
+CREATE FUNCTION workflow_started()
+ RETURNS trigger
+ LANGUAGE plpgsql
+AS $function$
+DECLARE w workflows;
+BEGIN
+    IF current_setting('tocsin.mover', true) IS DISTINCT FROM 'on' THEN
+        w := record_workflow(NEW.partition_id, NEW.job_id, NEW.scheduled_at, NEW.created_at, NEW.own, NEW.rerun_of,
+            NEW.stands_for, NEW.finished_at IS NULL);
+    END IF;
+    RETURN NULL;
+END $function$;
 
 CREATE FUNCTION workflow_state(kind text, status text, reason text, attempt integer, own jsonb)
  RETURNS text

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client as Client
     from tocsin.client import job as job
     from tocsin.workflows.canvas import durable as durable
+    from tocsin.workflows.children import ChildHandle as ChildHandle
     from tocsin.workflows.decorators import activity as activity
     from tocsin.workflows.decorators import workflow as workflow
     from tocsin.workflows.errors import ActivityError as ActivityError
@@ -40,6 +41,10 @@ def __getattr__(name: str) -> Any:
         from tocsin.workflows import errors
 
         return getattr(errors, name)
+    if name == "ChildHandle":
+        from tocsin.workflows.children import ChildHandle
+
+        return ChildHandle
     if name == "durable":
         from tocsin.workflows.canvas import durable
 

@@ -212,10 +212,16 @@ def test_tutorial_of_workflows_passes_its_own_test(tmp_path: Path, monkeypatch: 
         ("activities", "checkout", ("7", 250), "paid 7"),
         ("activities", "checkout", ("7", 250_000), "released 7"),
         ("workflow-rules", "trial", (), "ended after 14 days"),
+        ("child-workflows", "express", ("a",), "label of a"),
+        ("child-workflows", "reship", ("a",), "label of a"),
+        ("child-workflows", "dispatch", ("a",), "Ada"),
         ("child-workflows", "fulfil", (["a", "b"],), ["label of a", "label of b"]),
     ],
 )
-def test_first_example_of_a_workflow_guide_runs(page: str, name: str, arguments: Any, result: Any) -> None:
+def test_examples_of_a_workflow_guide_run(page: str, name: str, arguments: Any, result: Any) -> None:
     scope: dict[str, Any] = {"__name__": "guide"}
-    exec(blocks(DOCS / f"guides/{page}.md", "python")[0], scope)
+    for block in blocks(DOCS / f"guides/{page}.md", "python"):
+        exec(block, scope)
+        if name in scope:
+            break
     assert testing.run(scope[name], *arguments).result == result

@@ -17,7 +17,7 @@ FIRST, LAST = 100, 199
 TABLES = (
     "jobs", "triggers", "runs", "attempts", "run_outputs", "run_logs", "gaps", "partitions", "idempotency_keys",
     "dead_runs", "secrets", "secret_uses", "workflow_events", "workflow_inbox",
-    "workflow_jobs", "audit_events", "gate_queue", "permits", "takeovers", "backfills",
+    "workflow_jobs", "workflows", "workflow_links", "audit_events", "gate_queue", "permits", "takeovers", "backfills",
     "checks", "breaches", "level_days", "notices", "notice_jobs", "notice_cursors",
     "upstream_uses", "upstream_waits", "last_outcomes", "old_failures", "delayed_tasks", "delayed_revocations",
     "job_events",

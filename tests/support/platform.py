@@ -21,6 +21,7 @@ from tests.support.rabbitmq import BrokerFactory
 from tocsin.embedded import EmbeddedBroker
 from tocsin.model.status import FINAL
 from tocsin.security.egress import LOOPBACK
+from tocsin.store.schema import migrate
 from tocsin.store.schema.tables import metadata
 from tocsin.store.shards import connect, parse_shards
 
@@ -236,6 +237,23 @@ def module_platform(
         running.node()
         yield running
     databases.drop(name)
+
+
+@pytest.fixture(scope="module")
+def two_shard_platform(databases: Databases, new_broker: BrokerFactory) -> Iterator[Platform]:
+    """Start an API and a node on two shards for the module. `database` and `wait` see only the first shard."""
+    names = [databases.create(template="template1") for _ in range(2)]
+    first, second = map(databases.server.url_of, names)
+    migrate.upgrade(first, last=511)
+    migrate.upgrade(second, first=512)
+    with (
+        new_broker() as broker,
+        Platform(f"0-511={first},512-1023={second}", broker, watched=first) as running,
+    ):
+        running.node()
+        yield running
+    for name in names:
+        databases.drop(name)
 
 
 @pytest.fixture

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 from tests.support.paths import APPS
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
+from tocsin.store.shards import connect, parse_shards
 from workflows.effects import Ledger
 
 
@@ -50,6 +53,7 @@ class Incidents:
 
     def __init__(self, shop: Shop, folder: Path) -> None:
         self.shop, self.platform, self.folder = shop, shop.platform, folder
+        self.other_shards: list[psycopg.Connection[Any]] = []
 
     def worker(self, **env: str) -> Any:
         return self.shop.worker(
@@ -91,13 +95,29 @@ class Incidents:
         return reply["error"] or reply["result"]
 
     def count(self, condition: str, table: str = "runs") -> int:
-        rows = self.platform.database.execute(f"SELECT count(*) FROM {table} WHERE {condition}".encode())
-        return int(rows.fetchall()[0][0])
+        statement = f"SELECT count(*) FROM {table} WHERE {condition}".encode()
+        return sum(
+            conn.execute(statement).fetchall()[0][0] for conn in (self.platform.database, *self.other_shards)
+        )
 
 
 @pytest.fixture
 def incidents(shop: Shop, tmp_path: Path) -> Incidents:
     return Incidents(shop, tmp_path)
+
+
+@pytest.fixture
+def sharded_incidents(
+    two_shard_platform: Platform, receiver: Receiver, tmp_path: Path
+) -> Iterator[Incidents]:
+    """Provide the same on two shards. The rows of the second one stay after the test."""
+    incidents = Incidents(Shop(two_shard_platform, receiver), tmp_path)
+    with (
+        connect(parse_shards(two_shard_platform.database_url).shards[1].url) as second,
+        two_shard_platform.one_test(),
+    ):
+        incidents.other_shards.append(second)
+        yield incidents
 
 
 NEXT = {"TOCSIN_WORKFLOWS": "workflows.shop,workflows.shop_next"}

@@ -35,6 +35,10 @@ class PendingOut(Out):
         description="Traceback of `error`; an object if it is encrypted."
     )
     next_attempt_at: datetime | None
+    heartbeat_at: datetime | None = Field(
+        description="Time of the last heartbeat of an activity; up to 10 seconds behind."
+    )
+    heartbeat_details: Any = Field(description="Details of the last heartbeat that had any.")
 
 
 class OriginOut(Out):
@@ -84,6 +88,7 @@ class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its o
         description="Release whose workers execute it; null for any worker of the pool."
     )
     events: int = Field(description="Number of the last event of its history.")
+    parent_id: str | None
     parent_run_id: str | None
     awaited: bool = Field(description="Whether its parent awaits it; then only the parent can be reset.")
     previous_run_id: str | None = Field(description="Run that this one continues or repeats.")

@@ -9,7 +9,6 @@ from uuid import UUID
 
 from pydantic import Field
 
-from tocsin.ids import run_id
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
 from tocsin.store.workflows import listing
@@ -146,7 +145,7 @@ def _view(workflow: listing.ListedWorkflow) -> Json:
     row = workflow.row
     return serialize(
         WorkflowOut, row, workflow_id=workflow.workflow_id, parent_id=workflow.parent_id,
-        run_id=run_id(row.job_id, row.scheduled_at), **wait_fields(workflow.wait),
+        run_id=str(workflow.key), **wait_fields(workflow.wait),
     )  # fmt: skip
 
 

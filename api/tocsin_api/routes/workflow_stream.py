@@ -22,7 +22,8 @@ from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 from tocsin_api.http.streams import Event, as_events
 from tocsin_api.routes.workflows import at_run
 
-_EVENT_ID = re.compile(r"(run_\w{1,60})/(\d{1,9})( end)?", re.ASCII)
+_POSITION = r"[0-9]{1,9}(?:-[0-9a-f]{1,14})?"
+_EVENT_ID = re.compile(rf"(run_\w{{1,60}})/({_POSITION})( end)?", re.ASCII)
 
 
 class PositionQuery(Query):
@@ -30,6 +31,12 @@ class PositionQuery(Query):
 
     after: Annotated[int, Digits] = Field(
         0, ge=0, le=MAX_INTEGER, description="ID of the last received item."
+    )
+    position: str | None = Field(
+        None,
+        pattern=f"^{_POSITION}$",
+        description="`position` of the last received item, instead of its ID. It is refused if a restore of the "
+        "database has replaced that item.",
     )
 
 
@@ -45,6 +52,7 @@ class StreamItemOut(Out):
     """Value that a workflow or one of its activities has emitted."""
 
     id: int = Field(description="Number in the stream, from 1 and without gaps.")
+    position: str = Field(description="Where a reader continues after this item.")
     at: datetime
     value: Any
     activity: str | None = Field(description="Name of the activity; null for the code of the workflow.")
@@ -67,7 +75,10 @@ def read(call: Call) -> ApiResponse:
     query = call.query_as(ItemQuery)
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        page = streams.read(conn, Position(key, -query.last if query.last else query.after, call.namespace))
+        after = _number_in(query.position) if query.position else query.after
+        page = streams.read(conn, Position(key, -query.last if query.last else after, call.namespace))
+        if query.position and not query.last:
+            _check(query.position, key, page)
         items = [serialize(StreamItemOut, item) for item in page.items]
         return as_json(serialize(StreamPage, items=items, more=page.has_more, final=_is_last(page)))
 
@@ -76,29 +87,29 @@ def read(call: Call) -> ApiResponse:
 
 async def follow(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/stream: returns the events since `call.position`, the ID of an event."""
-    run_id, after, has_ended = "", call.query_as(PositionQuery).after, False
-    if position := call.position or call.headers.get("last-event-id"):
-        if (match := _EVENT_ID.fullmatch(position)) is None:
+    query = call.query_as(PositionQuery)
+    run_id, position, has_ended = "", query.position or str(query.after), False
+    if event_id := call.position or call.headers.get("last-event-id"):
+        if (match := _EVENT_ID.fullmatch(event_id)) is None:
             raise ApiError(
                 "bad_cursor", "Last-Event-ID is not a valid ID", fix="send the id of the last event"
             )
-        run_id, after, has_ended = match[1], int(match[2]), bool(match[3])
+        run_id, position, has_ended = match[1], match[2], bool(match[3])
+    after = _number_in(position)
 
     def respond(key: RunKey, page: streams.Page) -> ApiResponse:
-        if page.is_beyond_end:
-            fix = (
-                "read this stream from its start, or after a reset of the workflow the earlier run by its ID"
-            )
-            raise ApiError("bad_cursor", f"the stream of {key} has no item {after}", fix=fix)
-        last = page.items[-1].id if page.items else after
+        _check(position, key, page)
+        last = page.items[-1].position if page.items else position
         if has_ended and _is_last(page) and not page.items:  # browsers reconnect after the end, until a 204
             return ApiResponse(status=204)
         events: list[Event] = [
-            ("item", f"{key}/{item.id}", serialize(StreamItemOut, item)) for item in page.items
+            ("item", f"{key}/{item.position}", serialize(StreamItemOut, item)) for item in page.items
         ]
         events += [("end", f"{key}/{last} end", {"status": page.status})] if _is_last(page) else []
         response = as_events(call, events, f"{key}/{last}", final=_is_last(page))
-        return replace(response, awaited=AwaitedEvent(key=key, after_item=last), has_more=page.has_more)
+        return replace(
+            response, awaited=AwaitedEvent(key=key, after_item=_number_in(last)), has_more=page.has_more
+        )
 
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         return respond(key, streams.read(conn, Position(key, after, call.namespace)))
@@ -112,6 +123,20 @@ async def follow(call: Call) -> ApiResponse:
     return await call.runtime.in_thread(lambda: at_run(of_run, work, call.transaction))
 
 
+def _number_in(position: str) -> int:
+    return int(position.partition("-")[0])
+
+
+def _check(position: str, key: RunKey, page: streams.Page) -> None:
+    """Raise ApiError `bad_cursor` if the stream lacks the item of a position, or has another one with its ID."""
+    number = _number_in(position)
+    if number and not (
+        page.previous_at and position in (str(number), streams.position_of(number, page.previous_at))
+    ):
+        fix = "read this stream from its start, or after a reset of the workflow the earlier run by its ID"
+        raise ApiError("bad_cursor", f"the stream of {key} has no item {position}", fix=fix)
+
+
 def _is_last(page: streams.Page) -> bool:
     return page.status in FINAL and not page.has_more
 
@@ -119,7 +144,7 @@ def _is_last(page: streams.Page) -> bool:
 OPERATIONS = (
     Operation(
         "getWorkflowItems", "GET", "/workflows/{workflow_id}/items", read, "Get the items of a workflow's stream",
-        tag="workflows", query=ItemQuery, response=StreamPage, problems=("not_found", "gone"),
+        tag="workflows", query=ItemQuery, response=StreamPage, problems=("not_found", "gone", "bad_cursor"),
     ),
     Operation(
         "followWorkflow", "GET", "/workflows/{workflow_id}/stream", follow,

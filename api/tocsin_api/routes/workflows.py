@@ -6,7 +6,7 @@ A path identifies a workflow by its ID, which selects its newest run, or by the 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,12 +17,12 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.config.task_kinds import WORKFLOW
-from tocsin.errors import ConflictError, NotFoundError
+from tocsin.errors import ConflictError, NotFoundError, Problem
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
 from tocsin.model.duration import Document, Whole
 from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out, RunOut
-from tocsin.model.status import Reason, RunStatus
+from tocsin.model.status import Reason, RunOrigin, RunStatus
 from tocsin.store.group_commit import writes
 from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
@@ -31,7 +31,7 @@ from tocsin.store.shards.transactions import StaleReadError
 from tocsin.store.workflows import lookup, messages, resets, retries, starting
 from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history import MAX_STORED_NAMES, Event, Kind
 from tocsin.workflows.identity import first_run_of
 from tocsin.workflows.start_advice import other_function, unused_id_rules
 from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
@@ -198,10 +198,13 @@ async def read(call: Call) -> ApiResponse:
 
 
 async def _find(call: Call) -> reading.Run | None:
-    """Return the workflow if the path has the ID of its run, and a shared statement finds it."""
+    """Return the workflow if the path has the ID of its run, and a shared statement finds it.
+
+    Children are left to `at_run`, because a child may be a link.
+    """
     key = parse_run_id(call.path["workflow_id"])
     run = key and await call.find_run(key)
-    return run if run and run.row.task_kind == WORKFLOW else None
+    return run if run and run.row.task_kind == WORKFLOW and run.row.origin != RunOrigin.WORKFLOW else None
 
 
 def history(call: Call) -> ApiResponse:
@@ -232,12 +235,41 @@ async def signal(call: Call) -> ApiResponse:
     def accepted(run: reading.Run, now: datetime) -> ApiResponse:
         is_held = run.row.reason in (Reason.PAUSED, Reason.LIMIT)
         is_woken = run.row.status == RunStatus.SCHEDULED and run.row.attempt > 0 and not is_held
-        return _accepted_run(replace(run, next_attempt_at=now) if is_woken else run)
+        return _accepted_run(
+            replace(run, next_attempt_at=now) if is_woken else run, _unknown_signal(run, body.name)
+        )
+
+    def work(conn: Connection, key: RunKey) -> ApiResponse:
+        messages.signal(conn, key, body.name, arguments, body.kwargs)
+        run = call.read_run(conn, key)
+        return _accepted_run(run, _unknown_signal(run, body.name))
 
     data = {"name": body.name, "args": arguments, "kwargs": body.kwargs}
     return await _send(call, Kind.SIGNAL, uuid4().hex, data, accepted) or await call.runtime.in_thread(
-        lambda: _change(call, lambda conn, key: messages.signal(conn, key, body.name, arguments, body.kwargs))
+        lambda: at_run(call, work, call.idempotent)
     )
+
+
+def _unknown_signal(run: reading.Run, name: str) -> list[Problem]:
+    """Return a warning if the code of a sleeping workflow has no function for this signal."""
+    state = run.row.wait_state or {}
+    names = state.get("signals", [])
+    if (
+        run.row.reason != Reason.SLEEPING
+        or "stacks" not in state
+        or name in names
+        or len(names) >= MAX_STORED_NAMES
+    ):
+        return []
+    detail = f"the signal waits, because the workflow has no handler {name} yet"
+    return [
+        Problem(
+            pointer="#/name",
+            code="no_effect",
+            detail=detail,
+            fix=f"its signals: {', '.join(names) or 'none'}",
+        )
+    ]
 
 
 async def _send(
@@ -371,8 +403,12 @@ def _accepted(conn: Connection, call: Call, key: RunKey) -> ApiResponse:
     return _accepted_run(call.read_run(conn, key))
 
 
-def _accepted_run(run: reading.Run) -> ApiResponse:
-    return as_json(run_view(run), 202, {"location": f"/v1/workflows/{run.key}"})
+def _accepted_run(run: reading.Run, warnings: Sequence[Problem] = ()) -> ApiResponse:
+    return as_json(
+        run_view(run, warnings=warnings) if warnings else run_view(run),
+        202,
+        {"location": f"/v1/workflows/{run.key}"},
+    )
 
 
 def at_run(
@@ -380,12 +416,12 @@ def at_run(
     work: Callable[[Connection, RunKey], ApiResponse],
     transaction: Callable[[int, Callable[[Connection], ApiResponse]], ApiResponse],
 ) -> ApiResponse:
-    """Call `work` with the run that the path identifies. Raises ApiError `not_found`."""
+    """Call `work` with the run that the path identifies, or that its link stands for. Raises ApiError `not_found`."""
     name, namespace = call.path["workflow_id"], call.namespace
 
     def resolve_and_work(conn: Connection) -> ApiResponse:
         try:
-            key = lookup.run_of(conn, name, namespace)
+            key = lookup.run_of(conn, name, namespace, follows_links=True)
         except NotFoundError:
             if run_key := parse_run_id(name):
                 # Raises GoneError after the retention period.
@@ -394,7 +430,11 @@ def at_run(
             raise ApiError("not_found", f"workflow {name[:80]} not found", fix=fix) from None
         return work(conn, key)
 
-    return transaction(lookup.partition_of(name, namespace), resolve_and_work)
+    try:
+        return transaction(lookup.partition_of(name, namespace), resolve_and_work)
+    except lookup.LinkedError as link:
+        name = str(link.workflow)
+        return transaction(link.workflow.partition, resolve_and_work)
 
 
 _START = Operation(

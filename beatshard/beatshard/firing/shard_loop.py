@@ -102,7 +102,7 @@ class ShardLoop:
         self.is_empty_spare = False  # it counts as down, but nothing waits for it
         self.failing = False  # the last round raised an exception
         self._looked_at = float("-inf")
-        self._unclaimed: deque[Sequence[RunKey]] = deque()
+        self._unclaimed: deque[tuple[Sequence[RunKey], float]] = deque()  # with their least age
         self._look_took = 0.0  # seconds
         self._round_began = monotonic()
         self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
@@ -153,9 +153,9 @@ class ShardLoop:
         self._next["look"] = min(self._next["look"], self._looked_at + pause)
         self._wake.set()
 
-    def republish(self, keys: Sequence[RunKey]) -> None:
+    def republish(self, keys: Sequence[RunKey], *, older_than: float) -> None:
         """Publish these runs again with the next reaping, if they are still unclaimed; any thread."""
-        self._unclaimed = deque(groups(keys, lambda key: key))
+        self._unclaimed = deque((group, older_than) for group in groups(keys, lambda key: key))
 
     def stop(self) -> None:
         """Release all partitions and end; join `thread` to wait for it."""
@@ -379,8 +379,8 @@ class ShardLoop:
         if results[0].fired_at is None:  # otherwise further leases may be left
             self._lease_cursor.end(None)
         if unclaimed := self._unclaimed:
-            age = self._settings.republish_after
-            results.append(reaping.republish(conn, owned, unclaimed.popleft(), older_than=age))
+            keys, age = unclaimed.popleft()
+            results.append(reaping.republish(conn, owned, keys, older_than=age))
         if unclaimed or results[0].has_more:
             self._next["reap"] = 0.0
         for result in results:

@@ -29,7 +29,7 @@ class Sweeper(PeriodicService):
     def _sweep(self, loop: ShardLoop) -> bool:
         conn, owned = self._connections.to(loop.shard), loop.epochs
         keys = reaping.unclaimed(conn, owned, older_than=self._settings.republish_after)
-        loop.republish(keys)
+        loop.republish(keys, older_than=self._settings.republish_after)
         if reaping.release_stuck(conn, owned):
             loop.wake()
         return len(keys) >= reaping.PAGE

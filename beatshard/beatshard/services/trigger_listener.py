@@ -18,7 +18,7 @@ from tocsin.clock import monotonic
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import DirectConnection, PooledError, connect_direct
 from tocsin.store.shards.listener import RENEW_SECONDS
-from tocsin.store.shards.wakeups import WORKERS_FIRST
+from tocsin.store.shards.wakeups import LINKS, WORKERS_FIRST
 
 log = logging.getLogger(__name__)
 _WAIT = 1.0  # seconds between two checks whether to stop
@@ -27,15 +27,20 @@ _START_INTERVAL = 0.1  # seconds between two rounds for a stream of such runs, w
 
 
 class TriggerListener(PeriodicService):
-    """Service that calls all `callbacks` for every notification on channel `tocsin`."""
+    """Service that calls all `callbacks` for every notification on channel `tocsin`, and `on_link` for LINKS."""
 
     first_pause = 0.0
     interval = 2.0  # before a new connection
 
-    def __init__(self, shard: Shard, callbacks: Sequence[Callable[[], None]]) -> None:
+    def __init__(
+        self,
+        shard: Shard,
+        callbacks: Sequence[Callable[[], None]],
+        on_link: Callable[[], None] = lambda: None,
+    ) -> None:
         super().__init__(f"listen-{shard.name}")
         self._shard = shard
-        self._callbacks = callbacks
+        self._callbacks, self._on_link = callbacks, on_link
 
     def run_round(self) -> None:
         """Listen until the connection is lost."""
@@ -63,7 +68,11 @@ class TriggerListener(PeriodicService):
             if payloads == {WORKERS_FIRST}:
                 pause = max(_WORKERS_FIRST, woken_at + _START_INTERVAL - monotonic())
                 with closing(conn.notifies(timeout=pause)) as further:
-                    next((notice for notice in further if notice.payload != WORKERS_FIRST), None)
+                    payloads.add(
+                        next((notice.payload for notice in further if notice.payload != WORKERS_FIRST), "")
+                    )
+            if LINKS in payloads:
+                self._on_link()
             if payloads:
                 woken_at = monotonic()
                 for wake in self._callbacks:

@@ -289,6 +289,9 @@ def _description(client: Client, workflow: str) -> dict[str, Any] | None:
         return None
     call = each({name: description[name] for name in ("args", "kwargs")}, opened)
     lists = {name: [each(item, opened) for item in description[name]] for name in ("pending", "messages")}
+    lists["pending"] = [
+        item | {"heartbeatDetails": opened(item.get("heartbeatDetails"))} for item in lists["pending"]
+    ]
     origin = description.get("origin") and each(description["origin"], opened)
     return {**description, **call, **lists, "origin": origin}
 
@@ -378,14 +381,11 @@ def signal(
     from tocsin_cli.workflow_arguments import message
 
     with Client(server) as client:
-        body, before = message(name, args), _description(client, workflow)
-        _print_run(client, client.post(_path(client, workflow, "/signal"), body), output)
+        run = client.post(_path(client, workflow, "/signal"), message(name, args))
+        _print_run(client, run, output)
     note(f"signal sent to {workflow}")
-    if before and before["stacks"] and name not in before["signals"]:
-        names = clean(", ".join(before["signals"])) or "none"
-        note(
-            f"warning: the signal waits, because the workflow has no handler {name} yet; its signals: {names}"
-        )
+    for warning in run.get("warnings") or ():
+        note(clean(f"warning: {warning['detail']}; {warning['fix']}"))
 
 
 @app.command("query")

@@ -52,7 +52,7 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         "Duration": run["startedAt"]
         and span(max((end - parse_instant(run["startedAt"])).total_seconds(), 0)),
         "Run": run["runId"],
-        "Parent": workflow["parentRunId"] and (name.rpartition("/")[0] or workflow["parentRunId"]),
+        "Parent": workflow.get("parentId") or workflow["parentRunId"],
         "Newer run": workflow["nextRunId"],
         "Labels": ", ".join(f"{key}={value}" for key, value in workflow["labels"].items()),
         "Context": ", ".join(f"{key}={value}" for key, value in workflow.get("context", {}).items()),
@@ -62,6 +62,10 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         "NAME": "name", "STATUS": lambda item: status_of(item, {}) if item["kind"] == "workflow" else item["status"],
         "ATTEMPT": lambda item: item["failures"] + 1, "NEXT": clock.column("nextAttemptAt"), "RUN": "runId",
         "ERROR": "error",
+    }  # fmt: skip
+    heartbeat_columns: Columns = {
+        "NAME": "name", "TIME": clock.column("heartbeatAt"),
+        "DETAILS": lambda item: json.dumps(item["heartbeatDetails"], ensure_ascii=False)[:200],
     }  # fmt: skip
     message_columns: Columns = {
         "KIND": "kind", "NAME": "name", "STATE": "state", "TIME": clock.column("at"), "ERROR": "error",
@@ -77,6 +81,9 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         "Result": _result(run.get("output")),
         "Waits in": "\n\n".join(stacks),
         f"Pending ({workflow['pendingCount']})": table_of(pending_columns)(pending, False),
+        "Last heartbeats": table_of(heartbeat_columns)(
+            [item for item in pending if item.get("heartbeatAt")], False
+        ),
         "Messages": table_of(message_columns)(workflow["messages"], False),
         f"Raised in {origin.get('name')}": _traceback(origin.get("traceback")),
         "Traceback": _traceback(next(filter(None, tracebacks), None)),

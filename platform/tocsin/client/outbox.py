@@ -13,7 +13,6 @@ import hashlib
 import inspect
 import json
 import logging
-import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -124,16 +123,13 @@ class Sender:
 
 def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
     """Store a start in the connection's transaction. For the sender of an AsyncClient, await the result."""
-    from tocsin.model.job import NAME_PATTERN
+    from tocsin.model.workflow_id import fix_for
 
     workflow_id, row_id = body.get("id"), str(uuid4())
     if workflow_id is None:
         raise ValueError('a start in a transaction returns no run, so it needs an ID: pass id="order-7"')
-    if not (isinstance(workflow_id, str) and re.fullmatch(NAME_PATTERN, workflow_id)):
-        raise ValueError(
-            f"{workflow_id!r} is not a valid workflow ID: use a text of up to 128 letters, digits, '.', '_' and '-' "
-            "that begins and ends with a letter or digit"
-        )
+    if fix := fix_for(workflow_id) if isinstance(workflow_id, str) else "pass a text":
+        raise ValueError(f"{workflow_id!r} is not a valid workflow ID: {fix}")
     wire.check_json([body])
     limit = _job_of(body).concurrency
     serial_key = limit.key if limit is not None and limit.max == 1 else None

@@ -134,10 +134,10 @@ def _keyword_parameters(function: Callable[..., Any], arg_count: int) -> tuple[s
     )
 
 
-def warn_about_other_function(run: Mapping[str, Any]) -> None:
-    """Pass on the server's warning that another workflow has the ID. Other warnings precede the request."""
+def pass_on_warnings(run: Mapping[str, Any]) -> None:
+    """Warn that another workflow has the ID, or that a signal has no function. Other warnings precede the request."""
     for warning in run.get("warnings") or ():
-        if warning["pointer"] == "#/workflow":
+        if warning["pointer"] in ("#/workflow", "#/name"):
             warn(f"{warning['detail']}: {warning['fix']}")
 
 
@@ -165,6 +165,8 @@ def start_body(
     """Return the body of POST /workflows. Raises TypeError for arguments that the workflow does not accept."""
     fields = {_FIELDS.get(name, name): value for name, value in options.items() if value is not None}
     kwargs = dict(fields.pop("kwargs", {}))
+    if not isinstance(workflow, str):
+        fields = _options_of(workflow, options) | fields
     for problem in unused_id_rules(fields.get("id"), fields.get("ifRunning"), fields.get("ifEnded")):
         warn(f"{problem.detail}: {problem.fix}")
     for name in ("timeout", "delay"):
@@ -183,11 +185,16 @@ def start_body(
     from tocsin.workflows.data import pack
 
     values = pack(workflow.function, args, kwargs)
-    if workflow.options.pool is not None:
-        fields.setdefault("pool", workflow.options.pool)
-    if workflow.options.concurrency is not None and "concurrency" not in options:
-        fields["concurrency"] = workflow.options.concurrency.model_dump(exclude_none=True)
     return {"workflow": workflow.name, **sealed(values["args"], values["kwargs"]), **fields}
+
+
+def _options_of(workflow: Workflow[..., Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a workflow's object that the call does not replace. None removes one of its limits."""
+    replaced = {
+        _FIELDS.get(name, name) for name, value in given.items() if value is not None or name in _LIMITS
+    }
+    fields = workflow.options.start_fields()
+    return {name: value for name, value in fields.items() if name.removesuffix("Sec") not in replaced}
 
 
 def _with_trace(context: dict[str, str]) -> dict[str, str]:

@@ -126,6 +126,26 @@ class StreamItem(_Result):
     activity: str | None  # None for the code of the workflow
     run_id: str | None
     attempt: int | None
+    position: str = ""  # for `stream(after=…)`; empty from servers before 0.5.0
+
+
+class ListedWorkflow(_Result):
+    """Workflow in a list. One that waits has the status `scheduled`; `problem` is set if it is stuck."""
+
+    workflow_id: str
+    run_id: str
+    workflow: str
+    status: str
+    parent_id: str | None = None
+    reason: str | None = None
+    error: str | None = None
+    started_at: datetime | None = None
+    finished_at: datetime | None = None
+    labels: dict[str, str]
+    paused: bool = False
+    waits_for: str | None = None
+    wakes_at: datetime | None = None
+    problem: str | None = None
 
 
 class Applied(_Result):

@@ -7,13 +7,15 @@ argument of its function, and PEP 612 allows no keyword options next to a ParamS
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
-from typing import Any, Concatenate, Literal, ParamSpec, TypedDict
+from typing import Any, Concatenate, ParamSpec
+
+from tocsin.workflows import keywords
+from tocsin.workflows.keywords import StartKeywords
 
 P = ParamSpec("P")
-IfRunning = Literal["fail", "use", "terminate"] | None
-IfEnded = Literal["start", "failed", "refuse"] | None
-Tier = Literal["critical", "default", "batch"] | None
+IfRunning = keywords.IfRunning | None
+IfEnded = keywords.IfEnded | None
+Tier = keywords.Tier | None
 
 Message = str | Callable[[Any], Any] | tuple[Any, ...] | Mapping[str, Any]
 """Message of a start: `"stop"`, `(Basket.add, "tea")` or `{"name": "add", "kwargs": {"item": "tea"}}`."""
@@ -26,23 +28,11 @@ def start_message(
     return {"name": method, "args": args, "kwargs": kwargs}
 
 
-class StartOptions(TypedDict, total=False):
+class StartOptions(StartKeywords, total=False):
     """Keywords of a start by `with_args`."""
 
-    id: str | None
-    if_running: IfRunning
-    if_ended: IfEnded
     signal: Message | None
     update: Message | None
-    labels: Mapping[str, str] | None
-    owner: str | None
-    tier: Tier
-    pool: str | None
-    timeout: str | timedelta | None
-    retry_policy: Mapping[str, Any] | None
-    concurrency: Mapping[str, Any] | None
-    context: Mapping[str, str] | None
-    delay: str | timedelta | None
     kwargs: Mapping[str, Any]
     ifRunning: IfRunning
     ifEnded: IfEnded

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
@@ -14,8 +14,11 @@ if TYPE_CHECKING:
 class Substitute(Protocol):
     """Server in the process of a test."""
 
-    def respond(self, method: str, path: str, body: object) -> httpx.Response:
+    def respond(self, method: str, path: str, body: object, query: Mapping[str, Any]) -> httpx.Response:
         """Return the response to a request, without waiting."""
+
+    def follow(self, path: str, query: Mapping[str, Any], timeout: float | None) -> Iterator[dict[str, Any]]:
+        """Yield the items of a stream, and let the test's time pass until the next one."""
 
     def wait(self, run_id: str, timeout: float | None, answer_id: str | None = None) -> None:
         """Let the test's time pass until the run has ended or answered, or the timeout is over."""

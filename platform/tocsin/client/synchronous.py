@@ -28,6 +28,7 @@ from tocsin.client.results import (
     Explanation,
     Finding,
     Job,
+    ListedWorkflow,
     LogLine,
     RunSummary,
     ServiceLevel,
@@ -40,6 +41,7 @@ from tocsin.client.synchronous_runs import WorkflowRun as WorkflowRun
 from tocsin.client.wire import Reply, job_path, workflow_path
 from tocsin.clock import monotonic, now
 from tocsin.model.delayed_task import DelayedChange, DelayedGroup, DelayedTask
+from tocsin.model.status import LIVE
 
 if TYPE_CHECKING:
     from tocsin.workflows.definitions import Start, Workflow
@@ -119,7 +121,7 @@ class Client:
         while True:
             try:
                 if substitute.current:
-                    response = substitute.current.respond(method, path, body)
+                    response = substitute.current.respond(method, path, body, query or {})
                 else:
                     response = self._pool().request(
                         method,
@@ -573,6 +575,10 @@ class Client:
         self, path: str, kind: str, patience: float | None, timeout: float | None = None, **params: Any
     ) -> Iterator[dict[str, Any]]:
         """Yield the events of one kind until the stream has ended; reconnect after the ID of the last one."""
+        if substitute.current:
+            for event in substitute.current.follow(path, wire.without_empty(params), timeout):
+                yield event
+            return
         timer = wire.StreamTimer(self._patience if patience is None else patience, timeout)
         while True:
             with timer.connection(SILENT) as silent:
@@ -580,7 +586,7 @@ class Client:
                     if event["event"] == "end":
                         return
                     if event["event"] == kind:
-                        params["after"] = event["id"]
+                        params |= {"after": event["id"], "position": event.get("position")}
                         yield event
                         timer.restart()
             time.sleep(max(0.0, timer.connected_at + _RECONNECT_PAUSE - monotonic()))
@@ -625,7 +631,7 @@ class Client:
         the running workflow receives them. Other keywords are arguments of the function if `workflow` is the object,
         and fields of POST /workflows if it is a name. `kwargs` contains arguments that have the name of an option.
         `timeout="2h"` limits the whole workflow, and `retry_policy={"maxAttempts": 3}` restarts it after a failure.
-        `pool` and `concurrency={"max": 2}` replace those of `@workflow(…)`; `concurrency=None` removes the limit.
+        Options replace those of `@workflow(…)` and `with_options(…)`; `concurrency=None` removes the limit.
         `delay="10m"` postpones the start. `context={"tenant": "7"}` reaches the workflow, its activities and
         children; the current OpenTelemetry span is added to it.
 
@@ -724,6 +730,32 @@ class Client:
                     raise
             time.sleep(_RECONNECT_PAUSE / 5)
 
+    def workflows(
+        self,
+        workflow: Workflow[..., Any] | str | None = None,
+        *,
+        status: Sequence[str] = (),
+        labels: Mapping[str, str] | None = None,
+        search: str | None = None,
+        parent: str | None = None,
+        stuck: bool = False,
+        start: datetime | None = None,
+        end: datetime | None = None,
+        limit: int | None = None,
+    ) -> Iterator[ListedWorkflow]:
+        """Yield the workflows that match all filters, newest first, with children.
+
+        `workflow` is a function or its name, and `search` a part of the ID. The status `running` selects all live
+        workflows, also those that wait. `start` and `end` limit the time of their start.
+        """
+        statuses = [*wire.as_list(status), *(sorted(LIVE) if "running" in wire.as_list(status) else ())]
+        params: dict[str, Any] = {"status": ",".join(dict.fromkeys(statuses)), "label": wire.pairs(labels)}
+        name = workflow if workflow is None or isinstance(workflow, str) else workflow.name
+        params |= {"workflow": name, "search": search, "parent": parent}
+        params |= {"stuck": "true" if stuck else None} | wire.time_range(start, end)
+        for item in self._items("/workflows", limit, **params):
+            yield ListedWorkflow.model_validate(item)
+
     def workflow_timeline(
         self,
         workflow_id: str,
@@ -743,13 +775,18 @@ class Client:
             params["after"] = page["next"]
 
     def signal_workflow(self, workflow_id: str = "", name: str = "", /, *args: Any, **kwargs: Any) -> Run:
-        """Send a signal to a workflow. Its arguments may have any name, also `name` and `workflow_id`."""
+        """Send a signal to a workflow. Its arguments may have any name, also `name` and `workflow_id`.
+
+        Warns if the workflow has no function for the signal yet.
+        """
         try:  # both can be given as keywords too
             workflow_id, name = workflow_id or kwargs.pop("workflow_id"), name or kwargs.pop("name")
         except KeyError as error:
             raise TypeError(f"signal_workflow() needs the argument {error}") from None
         body = payloads.message(name, args, kwargs)
-        return self._run(self._call("POST", f"{workflow_path(workflow_id)}/signal", body))
+        response = self._call("POST", f"{workflow_path(workflow_id)}/signal", body)
+        payloads.pass_on_warnings(response)
+        return self._run(response)
 
     def ask_workflow(
         self,
@@ -867,7 +904,7 @@ class Client:
         return run
 
     def _workflow_run(self, body: Mapping[str, Any], workflow: object) -> WorkflowRun[Any]:
-        payloads.warn_about_other_function(body)
+        payloads.pass_on_warnings(body)
         run: WorkflowRun[Any] = WorkflowRun.model_validate(payloads.opened(body))
         run._client, run._workflow = self, None if isinstance(workflow, str) else workflow
         return run

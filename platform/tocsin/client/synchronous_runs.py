@@ -86,15 +86,17 @@ class WorkflowRun(Run, Generic[R]):
         return result
 
     def stream(
-        self, after: int = 0, *, timeout: float | None = None, patience: float | None = None
+        self, after: int | str = 0, *, timeout: float | None = None, patience: float | None = None
     ) -> Iterator[StreamItem]:
-        """Yield each item that the workflow and its activities emit, after the one with the ID `after`.
+        """Yield each item that the workflow and its activities emit, after the one with the `position` or `id`.
 
+        A position is refused with `bad_cursor` if a restore of the database has replaced its item; an ID is not.
         It reconnects like `Client.logs`, and ends with the workflow, whatever its outcome. Raises CodecError,
         and StillRunningError after waiting `timeout` seconds for the next item.
         """
         path = f"{workflow_path(self.run_id)}/stream"
-        for event in self._client._follow(path, "item", patience, timeout, after=after):
+        start = {"position" if isinstance(after, str) and not after.isdecimal() else "after": after}
+        for event in self._client._follow(path, "item", patience, timeout, **start):
             yield StreamItem.model_validate(event | {"value": payloads.decrypted(event["value"])})
 
     @overload
@@ -108,7 +110,7 @@ class WorkflowRun(Run, Generic[R]):
                 "an ID has no effect on a signal, so a repeated one is received twice: use an update"
             )
         body = payloads.message(name, args, kwargs)
-        self._client._call("POST", f"{workflow_path(self.run_id)}/signal", body)
+        payloads.pass_on_warnings(self._client._call("POST", f"{workflow_path(self.run_id)}/signal", body))
 
     @overload
     def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...

@@ -7,6 +7,7 @@ with all defaults.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import cache
 from typing import Annotated, Any, Literal
 
@@ -32,6 +33,7 @@ from tocsin.model.schedule_schema import SCHEDULE_SCHEMA
 from tocsin.model.status import SERVER_FIELDS, CatchUp, Overlap, Tier
 from tocsin.model.task import Task
 from tocsin.model.template import upstream_names, uses_previous_time
+from tocsin.model.workflow_id import fix_for
 from tocsin.model.workflow_limits import canonical, implied_limits, lists_limits, with_limits
 from tocsin.schedules.faults import faults_of
 
@@ -266,6 +268,17 @@ CHANNEL_RETRIES = {"maxAttempts": 100, "initial": "10s", "max": "30m", "total": 
 NEED_SCHEDULE = ("after", "serviceLevel")
 
 
+class _WorkflowId(str):
+    """Name of a job that is exempt from NAME_PATTERN."""
+
+
+def _is_named_by_workflow_id(document: dict[str, Any]) -> bool:
+    """Return whether a document can be the job of a started workflow, whose name is the workflow's ID."""
+    name, task = document.get("name"), document.get("task")
+    is_workflow = isinstance(task, dict) and task.get("workflow") is not None
+    return is_workflow and document.get("schedule") is None and isinstance(name, str) and not fix_for(name)
+
+
 class JobDocument(Document):
     """Job: its task and schedule, and the policies for retries, overlapping and missed runs."""
 
@@ -317,6 +330,11 @@ class JobDocument(Document):
     def limit_key(self) -> str | None:
         """Return the key of the concurrency limit; a space and the job's name when it is not shared."""
         return (self.concurrency.key or f" {self.name}") if self.concurrency.needs_permit else None
+
+    @field_validator("name", mode="wrap")
+    @classmethod
+    def _accept_workflow_id(cls, value: Any, check: Callable[[Any], str]) -> str:
+        return str(value) if isinstance(value, _WorkflowId) else check(value)
 
     @model_validator(mode="after")
     def _can_be_replaced(self) -> JobDocument:
@@ -413,6 +431,8 @@ class JobDocument(Document):
         is_response = "jobId" in value
         value = {name: part for name, part in value.items() if not (is_response and name in SERVER_FIELDS)}
         value = long_forms(value)
+        if _is_named_by_workflow_id(value):
+            value["name"] = _WorkflowId(value["name"])
         if isinstance(task := value.get("task"), dict) and "notice" in task and "retry_policy" not in value:
             value.setdefault("retryPolicy", CHANNEL_RETRIES)
         fields = (

@@ -43,13 +43,13 @@ class Environment:
     @property
     def now(self) -> datetime:
         """Time of all workflows."""
-        return self._server.now
+        return self._server.simulation.now
 
     @property
     def workflow_ids(self) -> list[str]:
         """IDs of the workflows that clients have started, oldest first."""
         self._server.send_outbox()
-        return [run.workflow_id for run in self._server.runs]
+        return [run.workflow_id for run in self._server.simulation.runs if run.parent is None]
 
     def replace(self, activities: StandIns) -> None:
         """Replace activities and child workflows from now on. Raises ValueError for an unknown name."""

@@ -1,4 +1,4 @@
-"""Server of the test environment: the API's operations on workflows, and one clock for all their runs.
+"""Server of the test environment: the API's operations on workflows, which a `Simulation` executes.
 
 A start or a signal executes no activity, because the application may still be inside its transaction. Activities run
 when a client reads or waits, and when the test advances the time.
@@ -7,30 +7,30 @@ when a client reads or waits, and when the test advances the time.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from itertools import count
-from math import inf
 from typing import Any
 from urllib.parse import unquote
-from uuid import UUID
 
 import httpx
 
 from tocsin import json_body
 from tocsin.client import payloads
+from tocsin.client.errors import StillRunningError
 from tocsin.client.substitute import unsupported
 from tocsin.errors import ConflictError, InvalidError, JsonError, NotFoundError
-from tocsin.ids import RunKey
 from tocsin.model.problems import parse
-from tocsin.testing.runs import Run
+from tocsin.testing import documents
 from tocsin.transactions import Database, DjangoDatabase
-from tocsin.workflows import codec, django_thread
+from tocsin.workflows import codec, django_thread, update_ids
 from tocsin.workflows.checks import UnsafeWorkflowError, check
 from tocsin.workflows.definitions import workflows
-from tocsin.workflows.errors import PermanentError
-from tocsin.workflows.flow import STEPS
+from tocsin.workflows.errors import describe
 from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.simulated_run import SimulatedRun
+from tocsin.workflows.simulation import Simulation, cancellation
 from tocsin.workflows.start_advice import other_function
 from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
 
@@ -38,28 +38,26 @@ _STATUSES = {JsonError: 400, NotFoundError: 404, ConflictError: 409}
 
 
 class Server:
-    """Substitute for API and workers, and messenger between its workflows."""
+    """Substitute for API and workers."""
 
     def __init__(self, now: datetime, stand_ins: dict[str, Callable[..., Any]]) -> None:
-        self.now, self.stand_ins = now, stand_ins
-        self.runs: list[Run] = []
+        self.stand_ins, self.simulation = stand_ins, Simulation(now, stand_ins)
         self._numbers = count(1)
         self._outbox: list[tuple[DjangoDatabase, Callable[[], None]]] = []
 
     def close(self) -> None:
         """Terminate all workflows."""
         self._outbox.clear()
-        for run in self.runs:
-            run.close(self.now)
+        self.simulation.close()
 
     # Requests
 
-    def respond(self, method: str, path: str, body: object) -> httpx.Response:
+    def respond(self, method: str, path: str, body: object, query: Mapping[str, Any]) -> httpx.Response:
         """Return the API's response. Raises NotImplementedError for other operations than those on workflows."""
         self.send_outbox()
         try:
             document = json_body.loads(json.dumps(body or {}, allow_nan=False).encode())
-            return httpx.Response(200, json=self._route(method, path, document))
+            return httpx.Response(200, json=self._route(method, path, document, query))
         except InvalidError as error:
             errors = [problem.as_dict() for problem in error.problems]
             detail = f"{len(errors)} invalid field{'' if len(errors) == 1 else 's'}."
@@ -68,10 +66,13 @@ class Server:
             problem = {"code": error.code, "detail": str(error), "fix": getattr(error, "fix", None)}
             return httpx.Response(_STATUSES[type(error)], json=problem)
 
-    def _route(self, method: str, path: str, body: Any) -> dict[str, Any]:
-        match [method, *map(unquote, path.partition("?")[0].strip("/").split("/"))]:
+    def _route(self, method: str, path: str, body: Any, query: Mapping[str, Any]) -> dict[str, Any]:
+        simulation = self.simulation
+        match [method, *_segments(path)]:
             case ["POST", "workflows"]:
                 return self._start(body)
+            case ["GET", "workflows"]:
+                return self._list(query)
             case ["POST", "workflows", "batch"]:  # the client then sends each start separately
                 raise NotFoundError("the test environment has no batches: use start_workflows")
             case ["GET", "workflows" | "runs", name] if path != "/runs/summary":
@@ -83,129 +84,110 @@ class Server:
                 run, message = self._find(name), parse(UpdateBody, body)
                 return {"runId": run.run_id, "answerId": self._send(run, Kind(kind), message)}
             case ["GET", "workflows", name, "answers", answer_id]:
-                return _answer(self._find(name), answer_id)
+                return _reply(self._find(name), answer_id)
             case ["POST", "workflows" | "runs", name, "cancel"]:
-                reason = _cancelled(body.get("reason"))
-                self._find(name).send(Event(kind=Kind.CANCEL, at=self.now, data={"reason": reason}))
+                request = {"reason": cancellation(body.get("reason"))}
+                simulation.send(self._find(name), Event(kind=Kind.CANCEL, at=simulation.now, data=request))
             case ["POST", "workflows", name, "terminate"]:
-                self._find(name).terminate(self.now, _cancelled(body.get("reason")))
+                simulation.terminate(self._find(name), cancellation(body.get("reason")))
             case _:
                 raise unsupported(f"{method} {path}")
-        return self._find(name).document()
+        return documents.run_of(self._find(name))
 
-    def _newest(self, name: str) -> Run | None:
-        return next((run for run in reversed(self.runs) if name in (run.workflow_id, run.run_id)), None)
-
-    def _find(self, name: str) -> Run:
-        if run := self._newest(name):
-            return run
-        if self._newest(name.partition("/")[0]):
-            raise unsupported(f"access to the child workflow {name}")
-        raise NotFoundError(f"workflow {name} not found")
+    def _find(self, name: str) -> SimulatedRun:
+        """Return a workflow. An unknown one may be a child that is due, so that work is executed first."""
+        try:
+            return self.simulation.find(name)
+        except NotFoundError:
+            self.advance(timedelta(0))
+            return self.simulation.find(name)
 
     def _start(self, body: Any) -> dict[str, Any]:
         start, number = parse(StartBody, body), next(self._numbers)
         name = start.id or f"{start.workflow.rpartition('.')[2]}-{number:012x}"
         job_of(start, name)
         _check_workflow(start.workflow)
-        run = self._newest(name)
-        if run is None or run.ended or start.if_running != "use":
-            if run is not None:
-                self._release_id(run, start)
-            start = start.model_copy(update=_arguments(start))
-            run = Run(RunKey(UUID(int=number), 0), name, start, self.now, self.stand_ins, self)
-            self.runs.append(run)
+        run = self.simulation.start(workflows[start.workflow], _arguments(start), start, name)
         if start.signal:
-            self._send(run, Kind.SIGNAL, start.signal)
+            self._send(run, Kind.SIGNAL, start.signal, {} if run.started_at else {"withStart": True})
         answer_id = self._send(run, Kind.UPDATE, start.update) if start.update else None
-        if not run.is_running and run.due_at() == self.now:
-            self._step(run)
-        warnings = [warning.as_dict() for warning in other_function(start.workflow, run.start.workflow)]
-        return run.document() | {"answerId": answer_id} | ({"warnings": warnings} if warnings else {})
+        self.simulation.begin_if_due(run)
+        warnings = [warning.as_dict() for warning in other_function(start.workflow, run.workflow.name)]
+        return documents.run_of(run) | {"answerId": answer_id} | ({"warnings": warnings} if warnings else {})
 
-    def _release_id(self, previous: Run, start: StartBody) -> None:
-        """Apply the start's policy for an ID in use. Raises ConflictError `workflow_id_taken`."""
-        if not previous.ended:
-            if start.if_running == "terminate":
-                previous.terminate(self.now, _cancelled("another workflow was started with its ID"))
-                return
-            state, fix = "is already running", "ifRunning to use or terminate"
-        elif start.if_ended == "start" or (start.if_ended == "failed" and previous.status != "succeeded"):
-            return
-        else:
-            state, fix = "has already ended", "ifEnded to start"
-        raise ConflictError(
-            f"workflow {start.id} {state}", code="workflow_id_taken", fix=f"choose another ID, or set {fix}"
-        )
-
-    def _send(self, run: Run, kind: Kind, message: MessageBody) -> str | None:
-        """Send a message; return the ID of its answer."""
-        values = {"name": message.name, **_arguments(message)}
+    def _send(
+        self, run: SimulatedRun, kind: Kind, message: MessageBody, fields: Mapping[str, Any] | None = None
+    ) -> str | None:
+        """Send a message, an update only once for each ID; return the ID of its answer."""
+        values = {"name": message.name, **_arguments(message), **(fields or {})}
         if isinstance(message, UpdateBody):
             values["id"] = message.id or f"{next(self._numbers):032x}"
-        run.send(Event(kind=kind, at=self.now, data=values))
+        event = Event(kind=kind, at=self.simulation.now, data=values)
+        if kind is Kind.QUERY:
+            run.messages.append(event)
+        elif kind is Kind.SIGNAL or (earlier := _message_with(run, values["id"])) is None:
+            self.simulation.send(run, event)
+        elif earlier.data["name"] != message.name:
+            raise update_ids.reused(values["id"], earlier.data["name"])
         return values.get("id")
 
-    # Messages between workflows
+    def _list(self, query: Mapping[str, Any]) -> dict[str, Any]:
+        self.advance(timedelta(0))
+        simulation = self.simulation
+        if "parent" in query:
+            runs = [child for _, child in self._find(query["parent"]).children.values()]
+        else:
+            runs = [
+                run
+                for run in simulation.runs
+                if "/" in run.workflow_id or simulation.find(run.workflow_id) is run
+            ]
+        items = [documents.listed(run) for run in reversed(runs) if documents.matches(run, query)]
+        return {"items": items, "nextCursor": None}
 
-    def signal(self, workflow_id: str, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
-        """Send a workflow's signal. Raises PermanentError if the receiver is unknown or has ended."""
-        self._forward(workflow_id, Kind.SIGNAL, {"name": name, "args": args, "kwargs": kwargs})
-
-    def cancel(self, workflow_id: str, reason: str) -> None:
-        """Send a workflow's request to cancel. Raises as `signal`."""
-        self._forward(workflow_id, Kind.CANCEL, {"reason": _cancelled(reason)})
-
-    def _forward(self, workflow_id: str, kind: Kind, values: dict[str, Any]) -> None:
-        try:
-            self._find(workflow_id).send(Event(kind=kind, at=self.now, data=values))
-        except (NotFoundError, ConflictError, NotImplementedError) as error:
-            raise PermanentError(str(error)) from None
+    def follow(self, path: str, query: Mapping[str, Any], timeout: float | None) -> Iterator[dict[str, Any]]:
+        """Yield the items of a stream, and let time pass until the next one. Raises as `wait`, StillRunningError."""
+        match _segments(path):
+            case ["workflows", name, "stream"]:
+                run, position = self._find(name), int(query.get("position") or query.get("after", 0))
+            case _:
+                raise unsupported(f"GET {path}")
+        while True:
+            self._wait(run, timeout, lambda: len(run.stream) > position)
+            if len(run.stream) > position:
+                yield documents.item_of(run, position := position + 1)
+            elif run.end:
+                return
+            else:
+                raise StillRunningError(f"the stream had no item for {timeout:g} s")
 
     # Time
 
     def wait(self, run_id: str, timeout: float | None, answer_id: str | None = None) -> None:
         """Let time pass until the run has ended or answered. Raises AssertionError if it would wait forever."""
-        run = self._newest(run_id)
-        if run is None or (answer_id and not run.was_asked(answer_id)):
-            return  # the request that follows is refused
+        with suppress(NotFoundError):  # the request that follows is refused, also for an unknown answer
+            run = self._find(run_id)
+            if answer_id is None or _message_with(run, answer_id):
+                self._wait(
+                    run, timeout, lambda: answer_id is not None and _answer(run, answer_id) is not None
+                )
 
-        def is_over() -> bool:
-            return run.ended or (answer_id is not None and run.answer(answer_id) is not None)
-
-        self.advance(None if timeout is None else timedelta(seconds=timeout), is_over)
-        if timeout is None and not is_over():
-            raise AssertionError(f"workflow {run.workflow_id} waits forever: send the signal that it needs")
+    def _wait(self, run: SimulatedRun, timeout: float | None, is_ready: Callable[[], bool]) -> None:
+        self.advance(
+            None if timeout is None else timedelta(seconds=timeout), lambda: bool(run.end) or is_ready()
+        )
+        if timeout is None and not (run.end or is_ready()):
+            name = run.innermost_awaited().workflow_id
+            raise AssertionError(f"workflow {name} waits forever: send the signal that it needs")
 
     def advance(self, limit: timedelta | None, is_over: Callable[[], bool] = lambda: False) -> None:
         """Take the steps of all workflows in the order of their times, until the limit or the condition."""
-        until = None if limit is None else self.now + limit
-        for _ in range(STEPS):
+
+        def send_and_check() -> bool:
             self.send_outbox()
-            if is_over():
-                return
-            times = {run: at for run in self.runs if (at := run.due_at()) and (until is None or at <= until)}
-            if not times:
-                self.now = max(self.now, until or self.now)
-                return
-            run = min(times, key=times.__getitem__)
-            self.now = max(self.now, times[run])
-            self._step(run)
-        raise AssertionError(f"the workflows have not ended after {STEPS} steps: wait with a timeout")
+            return is_over()
 
-    def _step(self, run: Run) -> None:
-        if not run.is_running and self._is_over_limit(run.start):
-            self.runs.remove(run)
-            raise unsupported(f"the wait of workflow {run.workflow_id} for its concurrency limit")
-        run.step(self.now)
-
-    def _is_over_limit(self, start: StartBody) -> bool:
-        if (limit := start.concurrency) is None:
-            return False
-        runs = [run for run in self.runs if _limit_key(run.start) == _limit_key(start)]
-        running = [run for run in runs if run.is_running]
-        recent = [run for run in runs if run.started_at and self.now - run.started_at < timedelta(minutes=1)]
-        return len(running) >= (limit.max or inf) or len(recent) >= (limit.per_minute or inf)
+        self.simulation.advance(None if limit is None else self.simulation.now + limit, send_and_check)
 
     # Starts in transactions
 
@@ -246,20 +228,33 @@ def _arguments(body: StartBody | MessageBody) -> dict[str, Any]:
     return codec.each({"args": body.args, "kwargs": body.kwargs}, payloads.decrypted)
 
 
-def _limit_key(start: StartBody) -> str | None:
-    return (start.concurrency.key or f" {start.workflow}") if start.concurrency else None
+def _segments(path: str) -> list[str]:
+    return [*map(unquote, path.partition("?")[0].strip("/").split("/"))]
 
 
-def _cancelled(reason: str | None) -> str:
-    return f"cancelled on request: {reason}" if reason else "cancelled on request"
+def _message_with(run: SimulatedRun, answer_id: str) -> Event | None:
+    return next((message for message in run.messages if message.data.get("id") == answer_id), None)
 
 
-def _answer(run: Run, answer_id: str) -> dict[str, Any]:
-    if answer := run.answer(answer_id):
+def _answer(run: SimulatedRun, answer_id: str) -> dict[str, Any] | None:
+    """Return the result or error of a query or an update; None if it has none yet."""
+    if run.started_at is None or (message := _message_with(run, answer_id)) is None:
+        return None
+    if message.kind is Kind.UPDATE:
+        answers = (event.data for event in run.history if event.kind is Kind.UPDATED)
+        return next((answer for answer in answers if answer["id"] == answer_id), None)
+    try:
+        return {"result": run.execution.query(message.data["name"], message.data)}
+    except Exception as error:
+        return {"error": describe(error)}
+
+
+def _reply(run: SimulatedRun, answer_id: str) -> dict[str, Any]:
+    if answer := _answer(run, answer_id):
         return {"come": True, "result": answer.get("result"), "error": answer.get("error")}
-    if run.ended:
+    if run.end:
         detail = f"workflow {run.workflow_id} ended without an answer"
         raise ConflictError(detail, code="workflow_ended", fix="read its result")
-    if not run.was_asked(answer_id):
+    if _message_with(run, answer_id) is None:
         raise NotFoundError(f"workflow {run.workflow_id} has no query or update with the ID {answer_id!r}")
     return {"come": False}

@@ -41,9 +41,13 @@ class Messenger(Protocol):
         """Ask a workflow to end. Raises as `signal`."""
         ...
 
+    def has_started(self, run_id: str) -> bool:
+        """Wait until a child has its ID; return False if it has ended without one."""
+        ...
+
 
 class NoMessenger:
-    """Messenger of tests, where no other workflow runs."""
+    """Messenger of an activity that is tested without a workflow."""
 
     def signal(self, workflow_id: str, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
         """Raise PermanentError."""
@@ -52,6 +56,10 @@ class NoMessenger:
     def cancel(self, workflow_id: str, reason: str) -> None:
         """Raise PermanentError."""
         raise PermanentError(f"no workflow {workflow_id}: add activities={{'tocsin.cancel': …}} to the test")
+
+    def has_started(self, run_id: str) -> bool:
+        """Return False."""
+        return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +70,7 @@ class ActivityContext:
     beat: Callable[[Any], None]  # receives the details of heartbeats
     messenger: Messenger = field(default_factory=NoMessenger)
     emit: Callable[[Any, int], None] = lambda value, size: None  # receives JSON values with their sizes
+    child: str = ""  # run ID, in the activities of a child's handle
     step_prefix: str = ""  # of the keys of `activity.once` in tests, where run IDs repeat
     variants: Sequence[str] = ()  # see `identity`
     step_names: set[str] = field(default_factory=set)  # of the steps that this attempt has begun

@@ -19,13 +19,14 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, NoReturn, Self, TypeVar
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
-from tocsin.workflows import data
+from tocsin.workflows import children, data, messaging
 from tocsin.workflows.added_fields import RecordClasses
-from tocsin.workflows.definitions import Activity, Workflow, activities
+from tocsin.workflows.children import ChildHandle
+from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
 from tocsin.workflows.errors import (
     ActivityError,
     OutsideError,
@@ -38,8 +39,8 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, Event, Kind
 from tocsin.workflows.identity import CallKeys, current_update, key_fields
-from tocsin.workflows.loop import Closed, Interrupted, WorkflowLoop
-from tocsin.workflows.options import ActivityOptions
+from tocsin.workflows.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
+from tocsin.workflows.options import ActivityOptions, WorkflowOptions
 from tocsin.workflows.plain_json import json_size, observer
 from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of, signature_of
 from tocsin.workflows.rules import CURRENT_RULES
@@ -73,6 +74,11 @@ class Pending:
     request: Event
     future: asyncio.Future[Any]
     returns: Callable[..., Any] | None  # the function whose annotation is the type of the result
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the code has cancelled it, and only waits for its end."""
+        return isinstance(self.future, StoppableFuture) and self.future.is_stopping
 
 
 class Position(NamedTuple):
@@ -128,6 +134,8 @@ class Decisions(ABC):
         self._timers, self._keys = Timers(), CallKeys()
         self._earlier_calls = EarlierCalls((), self._classes)
         self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
+        # Cancelled requests whose ends the code waits for, by the number of the input that has cancelled them.
+        self._stopping: dict[int, dict[int, StoppableFuture]] = defaultdict(dict)
         self._jumps: list[dict[str, Any]] = []  # of this step
         self._before_jump: tuple[float, str] | None = None
         self._seq_before_step = self._seq
@@ -294,6 +302,8 @@ class Decisions(ABC):
         fields: dict[str, Any] = {"permanent": True} if isinstance(error, PermanentError) else {}
         if (details := data.details_of(error)) is not None:
             fields["details"] = details
+        if isinstance(error, ActivityError) and error.type:
+            fields["type"] = error.type
         if not self._replaying:
             fields |= {"traceback": traceback_of(error), **self.loop.causes.of(error)}
         if self.must_log(error):
@@ -324,10 +334,11 @@ class Decisions(ABC):
         # The worker then finds the options itself.
         is_registered = definition is not None and definition.options is options
         changed_options = {} if is_registered else options.model_dump(mode="json", exclude_unset=True)
-        options_field = {"options": changed_options} if changed_options else {}
-        future = self._request(
-            Kind.ACTIVITY_WANTED, request.function, name=request.name, **values, **options_field
+        options_field = (
+            {"options": changed_options} if changed_options or request.function is elsewhere else {}
         )
+        fields = {"name": request.name, **values, **options_field}
+        future = self._request(request.function, fields, options)
         self._limit_waiting(future, options)
         return future
 
@@ -361,7 +372,8 @@ class Decisions(ABC):
     def task(self, task: dict[str, Any], options: ActivityOptions) -> asyncio.Future[Any]:
         """Request a task of another kind: an HTTP call, a container, a Celery task."""
         document = options.model_dump(mode="json", exclude_unset=True)
-        future = self._request(Kind.ACTIVITY_WANTED, None, name=next(iter(task)), task=task, options=document)
+        fields = {"name": next(iter(task)), "task": task, "options": document}
+        future = self._request(None, fields, options)
         has_limit = options.schedule_to_start_sec is not None or options.schedule_to_close_sec is not None
         # Histories before 0.4.0 have no timers for tasks.
         if has_limit and self.patched("tocsin: limits of tasks"):
@@ -372,20 +384,40 @@ class Decisions(ABC):
         self, request: Workflow[..., Any], values: data.Values, *, awaited: bool
     ) -> asyncio.Future[Any]:
         """Request a child workflow."""
+        if awaited:
+            return self._await_child(request, values, request.options)
         fields = {
             "name": request.name,
             **values,
-            "onParentEnd": request.options.on_parent_end,
-            "awaited": awaited,
-            **request.options.model_dump(
-                mode="json", include={"id", "pool", "concurrency"}, exclude_none=True
-            ),
+            **children.request_fields(request.options, request.name),
+            "awaited": False,
         }
-        if awaited:
-            return self._request(Kind.CHILD_WANTED, request.function, **fields)
         seq = self._decide_request(Kind.CHILD_WANTED, fields).seq
         self.last_run_id = self._recorded_ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
         return self.loop.create_future()
+
+    async def start_child(self, request: Workflow[..., Any], values: data.Values) -> ChildHandle[Any]:
+        """Request a child workflow, and return its handle."""
+        handle = self._await_child(request, values, children.with_handle(request.options))
+        await messaging.wait_for_start(self, handle, self._seq)
+        return handle
+
+    def _await_child(
+        self, request: Workflow[..., Any], values: data.Values, options: WorkflowOptions
+    ) -> ChildHandle[Any]:
+        fields = {
+            "name": request.name,
+            **values,
+            **children.request_fields(options, request.name),
+            "awaited": True,
+        }
+        event = self._decide_request(Kind.CHILD_WANTED, fields)
+        handle: ChildHandle[Any] = ChildHandle(
+            self.loop, partial(self._stop, event.seq) if options.wait_for_stop else None
+        )
+        handle.id = children.id_of(event.data, self.workflow_id)
+        self._await(event, handle, request.function)
+        return handle
 
     def _decide_request(self, kind: Kind, fields: dict[str, Any]) -> Event:
         self.may_decide()
@@ -434,11 +466,39 @@ class Decisions(ABC):
         is_reused = outcome_of(call) or (call is not own and not is_awaited)
         self._recorded_ids[seq] = key_fields(call) | ({"reused": True} if is_reused else {})
 
-    def _request(self, kind: Kind, returns: Callable[..., Any] | None, **fields: Any) -> asyncio.Future[Any]:
-        request, future = self._decide_request(kind, fields), self.loop.create_future()
+    def _request(
+        self, returns: Callable[..., Any] | None, fields: dict[str, Any], options: ActivityOptions
+    ) -> asyncio.Future[Any]:
+        request = self._decide_request(Kind.ACTIVITY_WANTED, fields)
+        stop = partial(self._stop, request.seq)
+        future = StoppableFuture(self.loop, stop) if options.wait_for_stop else self.loop.create_future()
+        self._await(request, future, returns)
+        return future
+
+    def _await(self, request: Event, future: asyncio.Future[Any], returns: Callable[..., Any] | None) -> None:
         self._pending[request.seq] = Pending(request, future, returns)
         future.add_done_callback(partial(self._drop_cancelled, request.seq))
-        return future
+
+    def _stop(self, seq: int, future: StoppableFuture) -> bool:
+        """Ask a cancelled activity or child to stop; return whether the code must wait for its end."""
+        if seq not in self._pending or self.ended or self.loop.closed:
+            return False
+        is_child = self._pending[seq].request.kind is Kind.CHILD_WANTED
+        self.decide(Kind.DROPPED, seq=seq, waits="child" if is_child else "activity")
+        self._stopping[self._input_number][seq] = future
+        return True
+
+    def _pass_cancellations(self) -> bool:
+        """Pass on the cancellations of a step whose work has all stopped; return whether there was one.
+
+        They arrive together, because `asyncio.gather` ends with the first one.
+        """
+        for number, futures in self._stopping.items():
+            if self._pending.keys().isdisjoint(futures):
+                for future in self._stopping.pop(number).values():
+                    future.cancel()
+                return True
+        return False
 
     def _drop_cancelled(self, seq: int, future: asyncio.Future[Any]) -> None:
         """Drop an activity or child whose future was cancelled."""
@@ -460,17 +520,31 @@ class Decisions(ABC):
             self.decide(Kind.DROPPED, seq=seq)
             # Workflow code may pass this text on, so replays of older histories need the same wording.
             reason = "it took longer than scheduleToClose with all its attempts"
-            self._raise_in(pending, "schedule_to_close", reason)
+            if not pending.is_stopping:
+                self._raise_in(pending, {"reason": "schedule_to_close", "error": reason})
 
-    def _raise_in(self, pending: Pending, reason: str, text: str, details: Any = None) -> None:
+    def _raise_in(self, pending: Pending, failure: dict[str, Any]) -> None:
         """Pass the failure of an activity or child to the code that awaits it."""
-        name = pending.request.data["name"]
-        # Not an ActivityError, which the code may answer with a fallback.
-        error = RepeatError(text) if reason in REFUSALS else ActivityError(name, reason, text, details)
+        reason, text, details = (
+            failure.get("reason", ""),
+            failure["error"],
+            data.fresh(failure.get("details")),
+        )
+        error: Exception
+        if reason in REFUSALS:  # not an ActivityError, which the code may answer with a fallback
+            error = RepeatError(text)
+        else:
+            error = ActivityError(
+                pending.request.data["name"], reason, text, details, type=failure.get("type", "")
+            )
         self.loop.causes.note(error, pending.request.seq)
         pending.future.set_exception(error)
 
     # Called by the loop.
+
+    @abstractmethod
+    def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn:
+        """End the chapter; the next one gets these arguments."""
 
     @abstractmethod
     def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:

@@ -2,7 +2,7 @@
 
     from tocsin import activity, workflow
 
-Except for the decorators, `logger` and `handle`, everything here raises OutsideError if it is used elsewhere.
+Except for the decorators, `named`, `logger` and `handle`, everything here raises OutsideError elsewhere.
 
 A workflow can signal or cancel another one by its ID:
 
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Coroutine, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, MutableMapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
@@ -26,13 +26,14 @@ from random import Random
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
 
-from tocsin.workflows import data, hooks, messages, steps
+from tocsin.workflows import data, hooks, messages, messaging, steps
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
 from tocsin.workflows.decisions import LOGGER_NAME
 from tocsin.workflows.definitions import (
     Activity,
     Workflow,
+    elsewhere,
     new_activity,
     new_workflow,
     when_awaited,
@@ -40,6 +41,7 @@ from tocsin.workflows.definitions import (
 from tocsin.workflows.errors import OutsideError, PermanentError
 from tocsin.workflows.execution import Execution, current
 from tocsin.workflows.history import MAX_ITEM_BYTES, WARN_EVENTS
+from tocsin.workflows.keywords import WorkflowKeywords
 from tocsin.workflows.messages import Method
 from tocsin.workflows.options import (
     ActivityOptions,
@@ -47,10 +49,9 @@ from tocsin.workflows.options import (
     Duration,
     ExceptionTypes,
     JobFileActivityOptions,
-    JobFileWorkflowOptions,
-    ParentEnd,
     Retries,
     changed,
+    refuse_long_attempt,
 )
 
 P = ParamSpec("P")
@@ -87,25 +88,6 @@ def _running() -> Execution | None:
         return None
 
 
-def _signal(workflow_id: str, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
-    """Send a signal. The values are JSON."""
-    current_activity("a signal").messenger.signal(workflow_id, name, args, kwargs)
-
-
-def _cancel(workflow_id: str, reason: str) -> None:
-    """Request the cancellation of a workflow."""
-    current_activity("a request to cancel").messenger.cancel(workflow_id, reason)
-
-
-_OPTIONS = {"timeout": "30s", "retry_policy": {"initial": "1s", "max": "1m"}, "max_attempts": 10}
-
-
-_signal_activity: Activity[..., None] = new_activity(_signal, "tocsin.signal", _OPTIONS)
-
-
-_cancel_activity: Activity[..., None] = new_activity(_cancel, "tocsin.cancel", _OPTIONS)
-
-
 @dataclass(frozen=True, slots=True)
 class WorkflowHandle:
     """Another workflow of the team, seen from a workflow's code."""
@@ -121,17 +103,21 @@ class WorkflowHandle:
     def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
         """Send a signal to the workflow. Raises ActivityError if it does not exist or has ended."""
         signal = messages.pack(name, args, kwargs)
-        return _call(_signal_activity, self.id, signal["name"], signal["args"], signal["kwargs"])
+        return messaging.send(
+            current("a handle"), messaging.SIGNAL, self.id, signal["name"], signal["args"], signal["kwargs"]
+        )
 
     def cancel(self, reason: str = "") -> Coroutine[Any, Any, None]:
         """Request the workflow's cancellation; its code may clean up first. Raises the same errors as `signal`."""
-        return _call(_cancel_activity, self.id, reason or "cancelled by another workflow")
+        return messaging.send(
+            current("a handle"), messaging.CANCEL, self.id, reason or "cancelled by another workflow"
+        )
 
 
-def _call(activity: Activity[..., None], *args: Any) -> Coroutine[Any, Any, None]:
-    current_workflow, values = current("a handle"), data.pack(activity.function, args, {})
-    current_workflow.may_decide()
-    return when_awaited(lambda: current_workflow.activity(activity, values))
+def _checked_name(name: object) -> str:
+    if not (isinstance(name, str) and 0 < len(name) <= 255 and name.isprintable()):
+        raise ValueError(f'{name!r:.80} is not a valid name: pass a text such as "shop.orders.charge"')
+    return name
 
 
 def _item(value: Any) -> tuple[Any, int]:
@@ -170,23 +156,19 @@ class WorkflowApi:
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Workflow[P, R]: ...
     @overload
     def __call__(
-        self,
-        /,
-        *,
-        name: str = "",
-        on_parent_end: ParentEnd = ...,
-        pool: str | None = ...,
-        concurrency: Concurrency | None = ...,
-        trusted: Sequence[str] = ...,
-        **job_file_options: Unpack[JobFileWorkflowOptions],
+        self, /, *, name: str = "", **options: Unpack[WorkflowKeywords]
     ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
     def __call__(self, function: Any = None, /, *, name: str = "", **options: Any) -> Any:
         """Make an async function a workflow: `@workflow`, or `@workflow(on_parent_end="cancel")`.
 
         - `name`: by default `module.function`.
+        - `timeout`, `max_attempts`, `retry_policy`, `delay`, `pool`, `tier`, `concurrency`, `labels`, `owner`,
+          `context`, `if_running`, `if_ended`: the options of `Client.start_workflow`. They apply to each start that
+          uses this object, by a client, a parent or a test.
+        - `workflow_id`: its ID in the team. `id`: its ID as a child, below that of its parent.
         - `on_parent_end`: what happens to it as a child if its parent ends first: terminate, cancel or abandon.
-        - `pool`: worker pool that executes it and its activities as a child; by default that of its parent.
-        - `concurrency`: limits for all its runs as a child, each from its start to its end: `{"max": 2}`.
+        - `wait_for_stop`: a cancelled `await` of it waits for the end of its cleanup; `on_parent_end` is then
+          cancel by default.
         - `trusted`: modules whose code it may call although the check reports them as unsafe.
 
         Raises TypeError for a function that is not async, OptionError, and ValueError for a name in use.
@@ -194,6 +176,13 @@ class WorkflowApi:
         if function is None:
             return lambda function: new_workflow(function, name, options)
         return new_workflow(function, name, options)
+
+    def named(self, name: str) -> Workflow[..., Any]:
+        """Return a workflow that this process need not import: `await workflow.named("shop.ship").child(7)`.
+
+        Its result is plain JSON, and its options are only those of `with_options`.
+        """
+        return Workflow(name=_checked_name(name), function=elsewhere)
 
     def now(self) -> datetime:
         """Return the workflow's current time, which is the same in each replay."""
@@ -289,6 +278,7 @@ class WorkflowApi:
         limits = changed(
             CELERY_OPTIONS if is_signature else ActivityOptions(), options or {}, "workflow.task"
         )
+        refuse_long_attempt(limits, "workflow.task", "split the work, or use an activity with heartbeats")
         if not limits.record_args:
             raise ValueError("workflow.task always records its task: remove record_args, or use an activity")
         if limits.non_retryable:
@@ -381,13 +371,14 @@ class ActivityApi:
         pool: str | None = ...,
         concurrency: Concurrency | None = ...,
         record_args: bool = ...,
+        wait_for_stop: bool = ...,
         **job_file_options: Unpack[JobFileActivityOptions],
     ) -> ActivityDecorator: ...
     def __call__(self, function: Any = None, /, *, name: str = "", **options: Any) -> Any:
         """Make a function an activity: `@activity` or `@activity(timeout="5m", max_attempts=5)`.
 
         - `name`: by default `module.function`.
-        - `timeout`: limit for one attempt, by default 60 s.
+        - `timeout`: limit for one attempt, by default 60 s; more than a day needs `heartbeat`.
         - `max_attempts`: by default 3; 1 disables retries, None removes the limit.
         - `non_retryable`: exception classes, or their names, that are not retried; includes their subclasses.
         - `heartbeat`: longest time between two calls of `activity.heartbeat`.
@@ -397,6 +388,7 @@ class ActivityApi:
         - `pool`: worker pool that executes it; by default that of its workflow.
         - `concurrency`: limits for all its executions together: `{"max": 2, "per_minute": 60}`.
         - `record_args`: False keeps its arguments out of the history, for large ones such as a conversation.
+        - `wait_for_stop`: a cancellation reaches the workflow's code only after the function has ended.
 
         Sync functions run in a thread. To use a method, make it an activity together with its object, which holds its
         dependencies: `charge = activity(Bank(url).charge)`.
@@ -406,6 +398,13 @@ class ActivityApi:
         if function is None:
             return lambda function: new_activity(function, name, options)
         return new_activity(function, name, options)
+
+    def named(self, name: str) -> Activity[..., Any]:
+        """Return an activity that this process need not import: `await activity.named("shop.charge")(7)`.
+
+        Its result is plain JSON, and its options are only those of `with_options`.
+        """
+        return Activity(name=_checked_name(name), function=elsewhere)
 
     def info(self) -> ActivityInfo:
         """Return the current attempt, its workflow's ID and context, and the previous attempt's last heartbeat."""

@@ -13,7 +13,7 @@ import asyncio
 import decimal
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
@@ -22,7 +22,9 @@ from operator import attrgetter
 from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack
 
 from tocsin.workflows import data
+from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.errors import OutsideError
+from tocsin.workflows.keywords import WorkflowKeywords
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.options import (
     NOT_GIVEN,
@@ -30,8 +32,6 @@ from tocsin.workflows.options import (
     Duration,
     ExceptionTypes,
     JobFileActivityOptions,
-    JobFileWorkflowOptions,
-    ParentEnd,
     Retries,
     changed,
     given,
@@ -58,6 +58,9 @@ class Caller(Protocol):
     def child(
         self, request: Workflow[..., Any], values: data.Values, *, awaited: bool
     ) -> asyncio.Future[Any]: ...
+    def start_child(
+        self, request: Workflow[..., Any], values: data.Values
+    ) -> Awaitable[ChildHandle[Any]]: ...
     def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn: ...
 
 
@@ -108,6 +111,7 @@ class Activity(Generic[P, R]):
         pool: str | None = NOT_GIVEN,
         concurrency: Concurrency | None = NOT_GIVEN,
         record_args: bool = NOT_GIVEN,
+        wait_for_stop: bool = NOT_GIVEN,
         **job_file_options: Unpack[JobFileActivityOptions],
     ) -> Activity[P, R]:
         """Return the same activity with other options: `charge.with_options(timeout="5m")(order)`.
@@ -125,6 +129,7 @@ class Activity(Generic[P, R]):
             pool=pool,
             concurrency=concurrency,
             record_args=record_args,
+            wait_for_stop=wait_for_stop,
             **job_file_options,
         )
         return replace(self, options=changed(self.options, options, f"activity {self.name}"))
@@ -141,7 +146,7 @@ class Workflow(Generic[P, R]):
 
     name: str
     function: Callable[P, Coroutine[Any, Any, R]]  # the undecorated function
-    options: WorkflowOptions = field(default_factory=WorkflowOptions)
+    options: WorkflowOptions = field(default_factory=WorkflowOptions, hash=False)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
     module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it
 
@@ -161,6 +166,17 @@ class Workflow(Generic[P, R]):
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.child(self, values, awaited=True))
 
+    def start_child(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, ChildHandle[R]]:
+        """Start it as a child, and return its future, which also sends signals. `wait_for_stop` is on by default.
+
+        Raises ActivityError with the reason `workflow_id_taken` if `if_running` or `if_ended` refuses the start.
+        """
+        _refuse_replaced(workflows, self)
+        values = data.pack(self.function, args, kwargs)
+        current_workflow = calling_workflow(f"child workflow {self.name}")
+        current_workflow.may_decide()
+        return when_awaited(lambda: current_workflow.start_child(self, values))
+
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Do the same as `workflow.continue_as_new`, with arguments that mypy checks. Call it in this workflow."""
         current_workflow = calling_workflow(f"{self.name}.continue_as_new")
@@ -169,37 +185,20 @@ class Workflow(Generic[P, R]):
         current_workflow.continue_as_new(args, kwargs)
 
     def detached(self, *args: P.args, **kwargs: P.kwargs) -> str:
-        """Start it without waiting, and return its run ID. It continues after this workflow has ended."""
+        """Start it without waiting; return its `workflow_id`, or else its run ID. It outlives this workflow."""
         _refuse_replaced(workflows, self)
         current_workflow, values = (
             calling_workflow(f"child workflow {self.name}"),
             data.pack(self.function, args, kwargs),
         )
         current_workflow.child(self.with_options(on_parent_end="abandon"), values, awaited=False)
-        return current_workflow.last_run_id
+        return self.options.workflow_id or current_workflow.last_run_id
 
-    def with_options(
-        self,
-        *,
-        on_parent_end: ParentEnd = NOT_GIVEN,
-        pool: str | None = NOT_GIVEN,
-        concurrency: Concurrency | None = NOT_GIVEN,
-        id: str | None = NOT_GIVEN,
-        trusted: Sequence[str] = NOT_GIVEN,
-        **job_file_options: Unpack[JobFileWorkflowOptions],
-    ) -> Workflow[P, R]:
-        """Return the same workflow with other options. Raises OptionError, a ValueError.
+    def with_options(self, **options: Unpack[WorkflowKeywords]) -> Workflow[P, R]:
+        """Return the same workflow with other options, those of `@workflow(…)`. Raises OptionError, a ValueError.
 
-        `id` names it as a child: `ship.with_options(id="ship")` in the workflow `order-7` is `order-7/ship`.
+        `ship.with_options(id="ship")` in the workflow `order-7` is the child `order-7/ship`.
         """
-        options = given(
-            on_parent_end=on_parent_end,
-            pool=pool,
-            concurrency=concurrency,
-            id=id,
-            trusted=trusted,
-            **job_file_options,
-        )
         return replace(self, options=changed(self.options, options, f"workflow {self.name}"))
 
 
@@ -214,6 +213,11 @@ class Start(Generic[R]):
 
 activities: dict[str, Activity[..., Any]] = {}
 workflows: dict[str, Workflow[..., Any]] = {}
+
+
+async def elsewhere(*args: Any, **kwargs: Any) -> Any:
+    """Take the place of the function of an activity or a workflow that is called by its name."""
+    raise TypeError("a workflow that is called by its name has no code here: start it with .child(…)")
 
 
 def when_awaited(make_request: Callable[[], Awaitable[Any]]) -> Coroutine[Any, Any, Any]:
@@ -320,6 +324,8 @@ def _register(registry: dict[str, Any], definition: Any) -> None:
 
 def _refuse_replaced(registry: dict[str, Any], definition: Activity[..., Any] | Workflow[..., Any]) -> None:
     """Raise ValueError if a later definition outside of an import took the name, and would be executed instead."""
+    if definition.function is elsewhere:
+        return
     if definition.module is not None or not chapter_rules.get().refuses_replaced_definitions:
         return
     if _differ(definition.function, registry.get(definition.name, definition).function):

@@ -24,13 +24,18 @@ class ActivityError(TocsinError):
     - `details`: the attribute `details` of that exception as JSON, or the JSON output of a failed task.
     """
 
-    def __init__(self, activity: str, reason: str, error: str, details: Any = None) -> None:
+    def __init__(
+        self, activity: str, reason: str, error: str, details: Any = None, *, type: str = ""
+    ) -> None:
         super().__init__(f"{activity} failed: {error or reason}")
         self.activity, self.reason, self.error, self.details = activity, reason, error, details
+        self._type = type
 
     @property
     def type(self) -> str:
-        """Name of the exception's class; empty if there was no exception."""
+        """Name of the exception's class, also if a child has passed it on; empty if there was no exception."""
+        if self._type:
+            return self._type
         name = self.error.partition(":")[0]
         is_of_celery = (
             self.reason == "reported" and isinstance(self.details, dict) and "exception" in self.details

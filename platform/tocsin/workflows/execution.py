@@ -40,6 +40,7 @@ from tocsin.workflows.history import (
     MAX_EVENTS,
     MAX_STORED_NAMES,
     MESSAGES,
+    STOPPED,
     WARN_BYTES,
     Event,
     Kind,
@@ -240,7 +241,11 @@ class Execution(Decisions):
                 input_number, decision_count = number, 0
             elif event.kind is not Kind.PATCHED:
                 decision_count += 1
-            if "digest" in event.data and "afterError" not in event.data:
+            if (
+                event.kind is Kind.ACTIVITY_WANTED
+                and "digest" in event.data
+                and "afterError" not in event.data
+            ):
                 digests[event.seq] = event.data["digest"]
             elif digests and event.kind is Kind.ACTIVITY_ENDED and event.seq in digests:
                 self._digests[event.seq] = digests.pop(event.seq)
@@ -256,8 +261,8 @@ class Execution(Decisions):
                         self._recorded_ids.setdefault(event.seq, ids)
                 case Kind.PATCHED:
                     self._changes[chapter].add(event.data["name"])
-                case Kind.REFUSED if decision_count == 1:
-                    self.mailbox.expect_refused_signal(event.data, input_number)
+                case Kind.REFUSED:
+                    self.mailbox.expect_refused_signal(event.data, Position(input_number, decision_count - 1))
                 case Kind.UPDATED if event.data.get("refused"):
                     self.mailbox.expect_refusal(
                         event.data, chapter, Position(input_number, decision_count - 1)
@@ -443,6 +448,8 @@ class Execution(Decisions):
             seq = fields["seq"] = script.new_seq(fields["seq"])
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
                 return None
+            if step.get("stopped") and not self._pending[seq].is_stopping:
+                return None  # the corrected code has not cancelled it
             script.attached.pop(seq, None)
         if step["raised"] or step["jumps"]:
             fields["jumps"] = []  # filled when the code reaches them
@@ -459,7 +466,9 @@ class Execution(Decisions):
         for seq in reset.get("repeat", list(self._pending)):
             if outcome := outcome_of(calls.get(seq, {})):
                 self._outcomes[seq] = outcome
-            elif (pending := self._pending.get(seq)) is not None:
+            elif (pending := self._pending.get(seq)) is not None and pending.is_stopping:
+                self._outcomes[seq] = {"reason": "cancelled", "error": STOPPED}
+            elif pending is not None:
                 self._outcomes.pop(seq, None)
                 fields = without(pending.request.data, *_IDS)
                 if reset.get("open") or "calls" in reset:
@@ -518,6 +527,8 @@ class Execution(Decisions):
         """Run until all tasks wait and no condition has become true."""
         while True:
             self.loop.run()
+            if self._stopping and self._pass_cancellations():
+                continue
             if self.mailbox.deliver_waiting() or (self._conditions and self._meet_condition()):
                 continue
             if self.mailbox.deliver_unordered_updates() or self._cancel():
@@ -679,10 +690,10 @@ class Execution(Decisions):
     # Results of activities.
 
     def _end(self, pending: Pending, ended: dict[str, Any]) -> None:
-        if pending.future.done():  # the code has cancelled the activity
+        if pending.future.done() or pending.is_stopping:  # the code has cancelled the activity
             return
         if "error" in ended:
-            self._raise_in(pending, ended.get("reason", ""), ended["error"], data.fresh(ended.get("details")))
+            self._raise_in(pending, ended)
             return
         result = data.fresh(ended.get("result"))
         try:

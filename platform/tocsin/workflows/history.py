@@ -22,6 +22,12 @@ WARN_BYTES = 20_000_000  # the same for the JSON of a chapter's events
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
 MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
 MAX_ITEM_BYTES = 256 * 1024  # JSON of an item of a stream
+# Reasons with which a parent cancels its activities and children. The database has the first two as well.
+BY_PARENT = PARENT_ENDED, GIVEN_UP, STOPPED = (
+    "its workflow has ended",
+    "its workflow gave it up",
+    "its workflow has cancelled it",
+)
 MAX_STORED_NAMES = 50  # of each list in `Execution.wait_state`
 
 
@@ -35,7 +41,7 @@ class Kind(StrEnum):
     # cancelled, begun.
     STARTED = "started"
     ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error; repeatable, if a repair may retry it
-    CHILD_ENDED = "child_ended"  # input: the same, of a child workflow
+    CHILD_ENDED = "child_ended"  # input: the same, of a child workflow; `type` and `reason` of its last event
     TIMER_FIRED = "timer_fired"  # input: seq
     # Input: name, args; withStart; refusal, if it cannot be read; joined, if the next message is received with it;
     # known, whether the code had this name; unhandled, if it had no function yet; again, if it repeats a signal that
@@ -50,24 +56,26 @@ class Kind(StrEnum):
     # Decision: seq, name, args, kwargs, options; its key (see `identity`); reused, after a reset.
     # Instead of the arguments: recordArgs, digest, afterError; see `Decisions.unrecorded_activity`.
     ACTIVITY_WANTED = "activity_wanted"
-    # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency, origin.
+    # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency, options, origin.
     CHILD_WANTED = "child_wanted"
     TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
-    DROPPED = "dropped"  # decision: seq of an activity or child that is no longer needed, unlessStarted
+    # Decision: seq of an activity or child that is no longer needed; unlessStarted; waits, `activity` or
+    # `child`, if the code waits for its end.
+    DROPPED = "dropped"
     # Decision: seq, and value or error of a side effect; of, the function whose arguments the value is.
     NOTED = "noted"
     LABELLED = "labelled"  # decision: labels of the run that change; null removes one
     PATCHED = (
         "patched"  # decision: name of the change that this workflow has; required, until it is deprecated
     )
-    REFUSED = "refused"  # decision: name of a signal with invalid arguments, error
+    REFUSED = "refused"  # decision: name of a signal with invalid arguments, error; digest of those
     # Decision: id, and result or error; refused, if it was not executed; unknown; late, after the main function.
     UPDATED = "updated"
     # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
     CONTINUED = "continued"
     SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that the code could not receive
     # Decision: error, traceback, details, permanent, causes, handling, retryAt; cut, if the worker ended the
-    # workflow; calls.
+    # workflow; calls; type, of the exception behind an ActivityError; reason, for the parent.
     FAILED = "failed"
     CANCELLED = "cancelled"  # decision: error
 
@@ -116,6 +124,11 @@ class Event:
         """Return the kind with the name or number, for errors."""
         name = self.data.get("name") or (self.seq or "")
         return f"{self.kind} {name}".strip()
+
+
+def gives_up(event: Event) -> bool:
+    """Return whether an event drops an activity or a child whose end the workflow will not receive."""
+    return event.kind is Kind.DROPPED and not (event.data.get("unlessStarted") or event.data.get("waits"))
 
 
 def deadline_in(chapter: Iterable[Event]) -> str | None:

@@ -68,6 +68,23 @@ class _Future(asyncio.Future[Any]):
         return super().__await__()
 
 
+class StoppableFuture(_Future):
+    """Future of work whose first cancellation only calls `stop`. A second cancellation takes effect."""
+
+    def __init__(self, loop: WorkflowLoop, stop: Callable[[StoppableFuture], bool] | None) -> None:
+        """`stop` returns whether it will cancel the future when the work has ended; None never does."""
+        super().__init__(loop.next_number(), loop)
+        self._stop, self._message = stop, None
+        self.is_stopping = False
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Stop the work, or else cancel the future."""
+        if not (self.is_stopping or self.done()) and self._stop and self._stop(self):
+            self.is_stopping, self._message = True, msg
+            return True
+        return super().cancel(msg or self._message)
+
+
 class _Task(asyncio.Task[Any]):
     def __init__(
         self, number: int, coro: Coroutine[Any, Any, Any], loop: WorkflowLoop, **options: Any

@@ -20,7 +20,7 @@ from tocsin.workflows.identity import current_update
 from tocsin.workflows.loop import Closed, Interrupted
 from tocsin.workflows.messages import Function, Message, Update
 from tocsin.workflows.read_only import changes_undone
-from tocsin.workflows.repair import without
+from tocsin.workflows.repair import digest_of, without
 from tocsin.workflows.stacks import stack_of
 
 log = logging.getLogger(__name__)
@@ -35,6 +35,7 @@ class Mailbox:
         self.refusals: dict[str, dict[str, Any]] = {}  # recorded refusals of updates, by the update's ID
         self._refusal_positions: dict[tuple[int, str], Position] = {}  # by chapter and the update's ID
         self._signal_refusals: dict[int, dict[str, Any]] = {}  # by the number of the input that they follow
+        self._refused_calls: dict[Position, dict[str, Any]] = {}
         self._search_positions: set[Position] = set()  # at which a replay searches the waiting messages
         self.survived_interruptions = 0  # of validators, whose updates were refused
         self.clear()
@@ -119,6 +120,10 @@ class Mailbox:
         for _, message in self._waiting:
             if message.get("known") and not self._has_name(message):
                 raise HandlerError(self._owner.events, message["name"])
+
+    def knows_signal(self, name: str) -> bool:
+        """Return whether the code has a function for this signal, or may still define one."""
+        return name in self.signals or self._has_name({"name": name})
 
     def _has_name(self, message: dict[str, Any]) -> bool:
         return message["name"] in messages.names_in(self._owner.workflow.function)
@@ -222,9 +227,15 @@ class Mailbox:
             elif (coroutine := self._call(function, signal)) is not None:
                 self._start(self._finish(coroutine, signal))
 
-    def expect_refused_signal(self, refusal: dict[str, Any], input_number: int) -> None:
-        """Repeat the recorded refusal of a signal on its arrival, also if its function now accepts the arguments."""
-        self._signal_refusals[input_number] = refusal
+    def expect_refused_signal(self, refusal: dict[str, Any], position: Position) -> None:
+        """Repeat the recorded refusal of a signal, also if its function now accepts the arguments.
+
+        Only the `digest` shows which of the signals that have waited was refused.
+        """
+        if position.earlier_decisions == 0:
+            self._signal_refusals[position.input_number] = refusal
+        if "digest" in refusal:
+            self._refused_calls[position] = refusal
 
     def _deliverable(self) -> Iterator[dict[str, Any]]:
         """Remove and yield the first waiting signals whose functions can run now; others wait for the next pause."""
@@ -248,15 +259,21 @@ class Mailbox:
 
     def _call(self, function: Function, signal: dict[str, Any]) -> Coroutine[Any, Any, Any] | None:
         """Call the function of a signal; return the coroutine of an async one. Refuse invalid arguments."""
-        try:
-            args, kwargs = self._owner.arguments(function, signal)
-        except (TypeError, ValueError) as error:
-            self._owner.decide(Kind.REFUSED, name=signal["name"], error=str(error))
+        owner, name = self._owner, signal["name"]
+        recorded = self._refused_calls.get(owner.position) if owner.is_replaying else None
+        if recorded and (recorded["name"], recorded["digest"]) == (name, digest_of(signal)):
+            owner.decide(Kind.REFUSED, name=name, error=recorded["error"], digest=recorded["digest"])
             return None
-        except Exception as error:  # pydantic passes on the other exceptions of a validator
-            if not self._owner.rules.refuses_unreadable_signals:
+        try:
+            args, kwargs = owner.arguments(function, signal)
+        except Exception as error:
+            is_mismatch = isinstance(
+                error, TypeError | ValueError
+            )  # pydantic passes on a validator's other ones
+            if not (is_mismatch or owner.rules.refuses_unreadable_signals):
                 raise
-            self._owner.decide(Kind.REFUSED, name=signal["name"], error=describe(error))
+            text = str(error) if is_mismatch else describe(error)
+            owner.decide(Kind.REFUSED, name=name, error=text, digest=digest_of(signal))
             return None
         with _failing(self._owner, signal):
             result = function(*args, **kwargs)

@@ -24,22 +24,30 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.model.duration import Document, Seconds, Whole
 from tocsin.model.job import POOL_PATTERN, RetryPolicy
 from tocsin.model.policy import ActivityRetryPolicy
+from tocsin.model.workflow_id import WorkflowId
+from tocsin.model.workflow_task import CONTEXT, Context
 from tocsin.schedules.values import duration_text
 from tocsin.workflows.errors import class_name
+from tocsin.workflows.keywords import IfEnded, IfRunning, Tier
+from tocsin.workflows.keywords import ParentEnd as ParentEnd
 
 Duration = str | timedelta  # "90s", "5m", "1h30m"
 ExceptionTypes = Sequence[type[BaseException] | str]
-ParentEnd = Literal["terminate", "cancel", "abandon"]
-# At least one character is not a digit, since `order-7/3` is child number 3.
-CHILD_ID_PATTERN = r"^[0-9]*[A-Za-z_-][A-Za-z0-9._-]{0,126}$"
+_MAX_ATTEMPT_SECONDS, _MAX_SECONDS = 86_400, 315_360_000  # a day, ten years
 _CAMEL = re.compile(r"\b[a-z]+(?:[A-Z][a-z]+)+\b")
 NOT_GIVEN: Any = ...  # None is a valid value: `heartbeat=None` switches heartbeats off
+_WAIT_FOR_STOP = "Whether the code that awaits it receives a cancellation only after it has stopped."
 _OF_OTHER_LIBRARIES = {
     "retries": "max_attempts",
     "max_retries": "max_attempts",
     "time_limit": "timeout",
     "non_retryable_error_types": "non_retryable",
     "dont_autoretry_for": "non_retryable",
+    "cancellation_type": "wait_for_stop",
+    "execution_timeout": "timeout",
+    "id_reuse_policy": "if_ended",
+    "parent_close_policy": "on_parent_end",
+    "task_queue": "pool",
 }
 
 
@@ -78,7 +86,12 @@ class ActivityLimit(Document):
 class ActivityOptions(Document):
     """Limits and retries of an activity."""
 
-    timeout_sec: Seconds = Field(60, gt=0, le=86_400, description="Total time of one attempt.")
+    timeout_sec: Seconds = Field(
+        60,
+        gt=0,
+        le=_MAX_SECONDS,
+        description="Total time of one attempt; more than a day only with heartbeats.",
+    )
     schedule_to_start_sec: Seconds | None = Field(
         None, gt=0, description="Longest wait for a worker; after it the activity fails without a retry."
     )
@@ -98,6 +111,7 @@ class ActivityOptions(Document):
     concurrency: ActivityLimit | None = Field(
         None, description="Limits for all executions of the activity, in all workflows."
     )
+    wait_for_stop: bool = Field(False, description=_WAIT_FOR_STOP)
     # Excluded, because events record it separately, and earlier releases refuse unknown options.
     record_args: bool = Field(True, exclude=True, description="Whether the history contains its arguments.")
 
@@ -116,30 +130,89 @@ class ActivityOptions(Document):
         return names
 
 
-class WorkflowOptions(Document):
-    """Options of a workflow: its ID, pool, limit and end as a child, and the modules that it trusts."""
+class StartOptions(Document):
+    """Options of every start of a workflow: by a client, by a parent, or in a test."""
 
-    on_parent_end: ParentEnd = Field(
-        "terminate", description="What happens to the child if its parent ends first."
+    if_running: IfRunning = Field(
+        "fail",
+        description="If a workflow with this ID is running: `fail`, `use` it, or `terminate` it and start a new one.",
     )
+    if_ended: IfEnded = Field(
+        "start",
+        description="If a workflow with this ID has ended: `start` a new one, only if it `failed`, or `refuse`.",
+    )
+    owner: str = Field(
+        "default", min_length=1, max_length=128, description="Contact or team responsible for the workflow."
+    )
+    labels: dict[str, str] = Field(default_factory=dict, max_length=32, description="Labels for filtering.")
+    context: Context = Field(default_factory=dict, description=CONTEXT)
+    tier: Tier = Field("default", description="Priority class.")
     pool: str | None = Field(
+        None, pattern=POOL_PATTERN, description="Worker pool that executes the workflow and its activities."
+    )
+    timeout_sec: Seconds | None = Field(
         None,
-        pattern=POOL_PATTERN,
-        description="Worker pool that executes it and its activities as a child; by default that of its parent.",
+        gt=0,
+        le=_MAX_SECONDS,
+        description="Time limit of the whole workflow, including all attempts and waiting; it then fails.",
+    )
+    retry_policy: RetryPolicy | None = Field(
+        None,
+        description="With `maxAttempts`, a failed workflow is started again with the same arguments.",
     )
     concurrency: ActivityLimit | None = Field(
         None,
-        description="Limits for all its runs as a child, each of which counts from its start to its end.",
+        description="Limit under which it counts from its start to its end. Without a `key`, all runs of the "
+        "function share it.",
     )
-    id: str | None = Field(
+    delay_sec: Seconds = Field(
+        0,
+        ge=0,
+        le=_MAX_SECONDS,
+        description="Time before the workflow starts, or joins the queue of its limit.",
+    )
+
+    @field_validator("pool", mode="before")
+    @classmethod
+    def _accept_empty_pool(cls, value: Any) -> Any:
+        return None if value == "" else value
+
+    @property
+    def has_id_rules(self) -> bool:
+        """Whether `if_running` or `if_ended` is set."""
+        return not self.model_fields_set.isdisjoint(("if_running", "if_ended"))
+
+    @property
+    def has_attempts(self) -> bool:
+        """Whether the retry policy applies, which it does only with a number of attempts."""
+        return self.retry_policy is not None and "max_attempts" in self.retry_policy.model_fields_set
+
+    def start_fields(self) -> dict[str, Any]:
+        """Return the options that are set, as fields of POST /workflows."""
+        names = StartOptions.model_fields.keys() & self.model_fields_set
+        fields = self.model_dump(mode="json", include=names, exclude_unset=True) if names else {}
+        return {name: value for name, value in fields.items() if value is not None}
+
+
+class WorkflowOptions(StartOptions):
+    """Options of a workflow's object: those of its starts, its relation to a parent, and its trusted modules."""
+
+    workflow_id: WorkflowId | None = Field(None, description="ID in the team, as a client gives it.")
+    id: WorkflowId | None = Field(
         None,
-        pattern=CHILD_ID_PATTERN,
-        max_length=128,
         description="ID as a child, added to that of its parent: `order-7/ship`. By default a number: `order-7/3`.",
     )
+    on_parent_end: ParentEnd = Field(
+        "terminate", description="What happens to the child if its parent ends first."
+    )
+    wait_for_stop: bool = Field(False, description=_WAIT_FOR_STOP)
     trusted: tuple[str, ...] = Field(
         (), description="Modules whose code it may call although the check reports them as unsafe."
     )
+
+    def start_fields(self) -> dict[str, Any]:
+        """Return the options that are set, as fields of POST /workflows."""
+        return super().start_fields() | ({"id": self.workflow_id} if self.workflow_id else {})
 
 
 class RetryOptions(TypedDict, total=False):
@@ -183,12 +256,7 @@ class JobFileActivityOptions(TypedDict, total=False):
     schedule_to_close_sec: float | None
     retryPolicy: Retries
     recordArgs: bool
-
-
-class JobFileWorkflowOptions(TypedDict, total=False):
-    """Options of a workflow as a job file spells them."""
-
-    onParentEnd: ParentEnd
+    waitForStop: bool
 
 
 class OptionError(InvalidError, ValueError):
@@ -206,6 +274,8 @@ def given(**options: Any) -> dict[str, Any]:
 def changed(base: _Options, options: Mapping[str, Any], target: str) -> _Options:
     """Return `base` with some options changed. `target` names the function in errors. Raises OptionError."""
     document = to_document(options, type(base), target)
+    # As in a client, None stands for the default.
+    defaults: dict[str, Any] = _pop_nulls(document) if isinstance(base, WorkflowOptions) else {}
     try:
         checked = type(base).model_validate(document)
     except ValidationError as error:
@@ -214,9 +284,34 @@ def changed(base: _Options, options: Mapping[str, Any], target: str) -> _Options
         problems = problems_of(error, type(base), document)
         raise OptionError([_in_keywords(problem, options, target) for problem in problems]) from None
     changes = {name: getattr(checked, name) for name in checked.model_fields_set}
-    if isinstance(base, ActivityOptions) and "retry_policy" in changes:
+    if base.retry_policy is not None and "retry_policy" in changes:
         changes["retry_policy"] = _merge_policies(base.retry_policy, changes["retry_policy"])
-    return base.model_copy(update=changes)
+    result = base.model_copy(update=changes | defaults)
+    result.model_fields_set.difference_update(defaults)
+    if isinstance(result, ActivityOptions) and result.heartbeat_sec is None:
+        refuse_long_attempt(
+            result, target, 'add a heartbeat, such as heartbeat="5m", which detects a hanging attempt'
+        )
+    return result
+
+
+def _pop_nulls(document: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options of a workflow whose value is None, and return their defaults."""
+    defaults: dict[str, Any] = {}
+    for key in [key for key, value in document.items() if value is None]:
+        for name in WorkflowOptions.model_fields.keys() & {to_snake(key), f"{to_snake(key)}_sec"}:
+            defaults[name] = WorkflowOptions.model_fields[name].get_default(call_default_factory=True)
+            del document[key]
+    return defaults
+
+
+def refuse_long_attempt(options: ActivityOptions, target: str, fix: str) -> None:
+    """Raise OptionError for a timeout of more than a day."""
+    if options.timeout_sec > _MAX_ATTEMPT_SECONDS:
+        detail = "an attempt without heartbeats can last at most 24h"
+        raise OptionError(
+            [Problem(pointer=f"{target}, option timeout", code="less_than_equal", detail=detail, fix=fix)]
+        )
 
 
 def _merge_policies(base: RetryPolicy, override: RetryPolicy) -> RetryPolicy:
@@ -256,8 +351,7 @@ def to_document(
 def _keywords(model: type[Document]) -> list[str]:
     """Return the names of keyword arguments, those in the signatures first."""
     names = [name.removesuffix("_sec") for name in model.model_fields]
-    attempts = ["max_attempts"] if model is ActivityOptions else []
-    return [*names, *attempts, *(name for name in model.model_fields if name.endswith("_sec"))]
+    return [*names, "max_attempts", *(name for name in model.model_fields if name.endswith("_sec"))]
 
 
 def _plain(value: Any) -> Any:

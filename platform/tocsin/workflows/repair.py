@@ -36,7 +36,7 @@ from tocsin.workflows.history import Kind
 from tocsin.workflows.identity import hash_of, key_fields
 
 Call = dict[str, Any]
-OUTCOME = ("result", "error", "reason", "details", "repeatable")
+OUTCOME = ("result", "error", "reason", "details", "type", "repeatable")
 # Reasons of requests that a repair refuses; the next repair executes a repeated cleanup.
 REFUSALS = REPEATED_WORK, REPEATED_CLEANUP = "repeated_work", "repeated_cleanup"
 _NO_STEP: dict[str, Any] = {"number": -1, "timers": [], "notes": [], "jumps": []}

@@ -28,6 +28,7 @@ from tocsin.workflows.definitions import (
     ActivityOptions,
     Workflow,
     activities,
+    elsewhere,
     find,
     run_function,
     workflows,
@@ -65,7 +66,7 @@ def by_name(stand_ins: StandIns) -> dict[str, Callable[..., Any]]:
     stand_ins_by_name = {}
     for key, function in stand_ins.items():
         name = key.name if isinstance(key, Activity | Workflow) else key
-        if name not in valid_names:
+        if name not in valid_names and name is key:  # a named activity or workflow may be unknown
             matches = difflib.get_close_matches(str(name), valid_names, n=3)
             fix = (
                 f"Did you mean {' or '.join(matches)}?"
@@ -83,6 +84,8 @@ def execute(
     """Execute an activity with all its attempts; return the total duration, and the result or error."""
     options, total = _options(request), timedelta(0)
     limit, step_prefix = timedelta(seconds=options.timeout_sec), f"test-{uuid4().hex}/"
+    beats: list[Any] = [None]  # details of heartbeats
+    context = replace(context, beat=lambda details: None if details is None else beats.append(details))
     for attempt in range(1, MAX_SIMULATED_ATTEMPTS + 1):
         duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
         failure = Failure(reason=Reason.RAISED)
@@ -91,7 +94,7 @@ def execute(
             error = {"error": "it did not return in time"}
         else:
             try:
-                info = replace(context.info, attempt=attempt)
+                info = replace(context.info, attempt=attempt, details=data.fresh(beats[-1]))
                 of_attempt = replace(context, info=info, step_prefix=step_prefix, step_names=set())
                 result = django_thread.call(partial(_call, request, stand_in, of_attempt))
                 return total + duration, {"result": result}
@@ -117,9 +120,11 @@ def _failure(error: Exception) -> Result:
 def execute_child(request: Event, stand_in: Callable[..., Any]) -> tuple[timedelta, Result]:
     """Call the stand-in of a child workflow; return the duration, and the result or error."""
     duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
-    workflow: Workflow[..., Any] = find(workflows, request.data["name"])
+    workflow = workflows.get(request.data["name"])
     try:
-        work = run_function(_surrounded(stand_in, nullcontext), workflow.function, request.data)
+        work = run_function(
+            _surrounded(stand_in, nullcontext), workflow.function if workflow else elsewhere, request.data
+        )
         return duration, {"result": django_thread.call(partial(_complete, work))}
     except Exception as error:
         return duration, {"reason": "raised", "error": describe(error)}
@@ -151,7 +156,10 @@ def _call(request: Event, stand_in: Callable[..., Any] | None, context: Activity
             return celery_stand_in.execute(request.data["task"]["celery"], stand_in, context.info.run_id)
         assert stand_in is not None, f"add a stand-in for the task: activities={{{name!r}: …}}"
         return data.to_json(stand_in(request.data["task"][name]))
-    activity: Activity[..., Any] = find(activities, name)
+    is_elsewhere = stand_in is not None and name not in activities
+    activity: Activity[..., Any] = (
+        Activity(name=name, function=elsewhere) if is_elsewhere else find(activities, name)
+    )
     token = running.set(context)
     try:
         function = _surrounded(stand_in or activity.function, lambda: hooks.entered(context.info))

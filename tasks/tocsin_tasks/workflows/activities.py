@@ -6,6 +6,8 @@ traceback, subject to the activity's retry policy. Heartbeat details are stored 
 DETAILS_SECONDS and when the attempt ends. Activities whose code or codec this worker does not have are passed on to
 another worker.
 
+The run of a cancelled activity ends when its function has, so that its workflow and its permit can wait for that.
+
 Weakness: a sync function cannot be stopped. After its timeout its thread continues until its next heartbeat, or to
 its end; other activities get another thread.
 """
@@ -20,32 +22,28 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
-from sqlalchemy import Connection
 
 from tocsin import clock, crash_points
 from tocsin.config.settings import Settings
-from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError
-from tocsin.ids import RunKey
-from tocsin.model.status import Reason, Suspension
+from tocsin.errors import ShardUnavailableError
+from tocsin.ids import own_run
+from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.store.runs.output import Output, result_limit
-from tocsin.store.shards import ShardMap, transactions
-from tocsin.store.workflows import lookup, messages
 from tocsin.store.workflows.streams import Chunk, Source
 from tocsin.store.workflows.workflow_tasks import is_unrepeatable
 from tocsin.workflows import codec, data, definitions, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
-from tocsin.workflows.codec import Values, each
+from tocsin.workflows.codec import each
 from tocsin.workflows.definitions import Activity
 from tocsin.workflows.errors import (
     CodecError,
     OutsideError,
-    PermanentError,
     describe,
     is_own_file,
     is_permanent,
@@ -54,6 +52,7 @@ from tocsin.workflows.errors import (
 from tocsin.workflows.loading import uses_django
 from tocsin.workflows.plain_json import json_size
 from tocsin.workflows.rules import chapter_rules, rules_of_activity
+from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
     Failed,
@@ -68,11 +67,12 @@ from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
 from tocsin_tasks.workflows.caller_trace import activity_span
 from tocsin_tasks.workflows.journal import Journal
+from tocsin_tasks.workflows.messenger import TeamMessenger
 from tocsin_tasks.workflows.side_thread import SideThread
 from tocsin_tasks.workflows.stream_writer import StreamWriter
 
 logger = logging.getLogger(__name__)
-DETAILS_SECONDS = 1.0
+DETAILS_SECONDS, BEAT_SECONDS = 1.0, 10.0
 OUTAGE_SECONDS = 0.5  # pause before a step asks an unavailable shard again
 SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
 RESUME_DELAY = timedelta(seconds=2)  # in which a stopped worker exits, with the thread of a sync function
@@ -92,7 +92,8 @@ class _Heartbeats:
     def __init__(self, attempt: Attempt, journal: Journal, seal: Callable[[Any], Awaitable[Any]]) -> None:
         self._attempt, self._journal, self._seal = attempt, journal, seal
         self._stored_details: Any = None
-        self._last = inf
+        self._last, self._stored_at = inf, -inf
+        self._unstored_beat: datetime | None = None
         self.has_beaten = False
 
     def begin(self, details: Any) -> None:
@@ -102,7 +103,7 @@ class _Heartbeats:
 
     def beat(self, details: Any) -> None:
         """Record a heartbeat. Raises ActivityCancelled if the attempt was stopped."""
-        self._last, self.has_beaten = clock.monotonic(), True
+        self._last, self._unstored_beat, self.has_beaten = clock.monotonic(), clock.now(), True
         if details is not None:
             self._attempt.details = details
         self.raise_if_stopped()
@@ -112,22 +113,32 @@ class _Heartbeats:
         if self._attempt.stopped is not None or self._attempt.result is not None:
             raise ActivityCancelled("the result of this activity is no longer needed")
 
+    def restart_timeout(self) -> None:
+        """Give the function the whole heartbeat timeout again."""
+        self._last = clock.monotonic()
+
     async def store_details(self) -> None:
-        """Store the last details if they have changed and the attempt has its own run; else the next call tries."""
-        details = self._attempt.details
-        if details is None or details == self._stored_details or self._attempt.slots is None:
+        """Store the last heartbeat if the attempt has its own run; without new details, every BEAT_SECONDS."""
+        details, at = self._attempt.details, self._unstored_beat
+        has_changed = details is not None and details != self._stored_details
+        is_due = has_changed or clock.monotonic() - self._stored_at >= BEAT_SECONDS
+        if at is None or not is_due or self._attempt.slots is None:
             return
         try:
             async with asyncio.timeout(SEAL_DETAILS_SECONDS):
-                sealed = await self._seal(details)
+                fields = {"details": await self._seal(details)} if has_changed else {}
         except Exception as error:
             logger.warning(
                 "details_not_stored run_id=%s: the codec failed", self._attempt.key, exc_info=error
             )
             return
         with suppress(ShardUnavailableError):
-            await self._journal.store_details(self._attempt.claimed.lease, sealed)
-            self._stored_details = details
+            await self._journal.store_details(
+                self._attempt.claimed.lease, fields | {"heartbeatAt": at.isoformat()}
+            )
+            self._stored_details, self._stored_at = details, clock.monotonic()
+            if self._unstored_beat is at:
+                self._unstored_beat = None
 
     def remaining(self, limit: float | None) -> float:
         """Return the seconds until the heartbeat timeout."""
@@ -178,18 +189,27 @@ class ActivityRunner(Runner):
             attempt.claimed.lease.of or attempt.key, source, self._seal_items, self._write_items
         )
         crash_points.point("activity-begun")
-        loop = asyncio.get_running_loop()
-        work = self._thread.start(partial(self._execute, attempt, activity, heartbeats, info, stream, loop))
+        loop, began = asyncio.get_running_loop(), clock.monotonic()
+        call: Future[None] = Future()  # running while the team's function does
+        work = self._thread.start(
+            partial(self._execute, attempt, activity, heartbeats, info, stream, loop, call)
+        )
         try:
             timeout = await _wait(work, attempt, heartbeats, task.get("heartbeatSec"))
             outcome = failed(Reason.TIMEOUT, timeout) if timeout else await _outcome(work, stream)
         except asyncio.CancelledError:
+            if attempt.stopped is Stop.CANCELLED:
+                await _wait_for_return(call, attempt, heartbeats, task.get("heartbeatSec"))
+                metrics.activity_ended(activity.name, RunStatus.CANCELLED, clock.monotonic() - began)
             if attempt.stopped is not Stop.DRAIN or not _can_resume(attempt, heartbeats, stream):
                 raise
             await stream.flush()
             outcome = suspended(Suspension.DEPLOYMENT, RESUME_DELAY)
         finally:
             stream.close()
+        if isinstance(outcome, Failed | Succeeded):
+            status = RunStatus.FAILED if isinstance(outcome, Failed) else RunStatus.SUCCEEDED
+            metrics.activity_ended(activity.name, status, clock.monotonic() - began)
         if isinstance(outcome, Failed | Resume):
             await heartbeats.store_details()
         return outcome
@@ -222,6 +242,7 @@ class ActivityRunner(Runner):
         info: ActivityInfo,
         stream: StreamWriter,
         executor_loop: asyncio.AbstractEventLoop,
+        call: Future[None],
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
         chapter_rules.set(rules_of_activity(attempt.claimed.task["activity"]))
@@ -240,17 +261,18 @@ class ActivityRunner(Runner):
         def is_needed() -> Future[bool]:
             return asyncio.run_coroutine_threadsafe(self._is_needed(attempt), executor_loop)
 
-        messenger = TeamMessenger(self._shards, attempt.claimed.namespace, self.values)
-        running.set(
-            ActivityContext(
-                info, heartbeats.beat, messenger, emit, variants=task.get("variants", ()), is_needed=is_needed
-            )
-        )
+        workflow = attempt.claimed.lease.of
+        context = ActivityContext(
+            info, heartbeats.beat, TeamMessenger(self._shards, attempt.claimed.namespace, self.values), emit,
+            variants=task.get("variants", ()), is_needed=is_needed,
+            child=str(own_run(workflow, task["child"])) if workflow and "child" in task else "",
+        )  # fmt: skip
+        running.set(context)
         try:
             async with (
                 own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()
             ):
-                result = await activity.execute(task, _in_scope(activity, attempt))
+                result = await activity.execute(task, _in_scope(activity, attempt, call))
             return await self._with_codec(self._success, result)
         except _RaisedError as raised:
             return await self._with_codec(self._failure, attempt, raised.error)
@@ -333,23 +355,27 @@ def _is_async(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
 
 
-def _in_scope(activity: Activity[..., Any], attempt: Attempt) -> Callable[..., Any]:
+def _in_scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -> Callable[..., Any]:
     """Return the activity's function inside `_scope`."""
 
-    def call(*args: Any, **kwargs: Any) -> Any:
+    def call_sync(*args: Any, **kwargs: Any) -> Any:
         try:
             return activity.function(*args, **kwargs)
         finally:
             close_connections()  # Django keeps caches in the context, which ends with this call
 
     is_async = inspect.iscoroutinefunction(activity.function)
-    return hooks.surrounded(activity.function if is_async else call, partial(_scope, activity, attempt))
+    return hooks.surrounded(
+        activity.function if is_async else call_sync, partial(_scope, activity, attempt, call)
+    )
 
 
 @contextmanager
-def _scope(activity: Activity[..., Any], attempt: Attempt) -> Iterator[None]:
+def _scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -> Iterator[None]:
     """Surround the team's function with span and hooks, in its own thread or task; raise `_RaisedError`."""
     info, logged = running.get().info, None
+    if not call.set_running_or_notify_cancel():
+        raise _RaisedError(ActivityCancelled("the activity was cancelled before its start"))
     try:
         with activity_span(info, attempt.claimed.lease), hooks.entered(info):
             try:
@@ -364,6 +390,8 @@ def _scope(activity: Activity[..., Any], attempt: Attempt) -> Iterator[None]:
         if error is not logged:
             _log(activity, attempt, error)
         raise _RaisedError(_original(error)) from None
+    finally:
+        call.set_result(None)
 
 
 def _log(activity: Activity[..., Any], attempt: Attempt, error: BaseException) -> None:
@@ -408,32 +436,16 @@ async def _wait(
     return ""
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class TeamMessenger:
-    """Sender of signals and cancellations to workflows of the same team; used in the thread of an activity."""
-
-    shards: ShardMap
-    namespace: str
-    values: Values
-
-    def signal(self, workflow_id: str, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
-        """Send a signal. Raises PermanentError if the workflow is unknown or has ended."""
-        sealed = each({"args": args, "kwargs": kwargs}, self.values.seal)
-        self._send(
-            workflow_id, lambda conn, key: messages.signal(conn, key, name, sealed["args"], sealed["kwargs"])
-        )
-
-    def cancel(self, workflow_id: str, reason: str) -> None:
-        """Request cancellation of a workflow. Raises PermanentError like `signal`."""
-        self._send(workflow_id, lambda conn, key: messages.cancel(conn, key, reason))
-
-    def _send(self, workflow_id: str, send: Callable[[Connection, RunKey], None]) -> None:
-        partition = lookup.partition_of(workflow_id, self.namespace)
-        try:
-            transactions.run(
-                self.shards.shard_of(partition),
-                lambda conn: send(conn, lookup.run_of(conn, workflow_id, self.namespace)),
-                partition,
-            )
-        except (NotFoundError, ConflictError) as error:
-            raise PermanentError(str(error)) from error
+async def _wait_for_return(
+    call: Future[None], attempt: Attempt, heartbeats: _Heartbeats, limit: float | None
+) -> None:
+    """Keep the run of a cancelled activity running until its function has ended, or one of its timeouts."""
+    if call.cancel() or attempt.slots is None:  # it has not begun, or has no run
+        return
+    heartbeats.restart_timeout()
+    returned = asyncio.wrap_future(call)
+    with attempt.without_slot():
+        while not returned.done():
+            if (seconds := min(attempt.deadline - clock.monotonic(), heartbeats.remaining(limit))) <= 0:
+                return
+            await asyncio.wait({returned}, timeout=seconds)

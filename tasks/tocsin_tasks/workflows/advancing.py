@@ -16,11 +16,12 @@ from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, Workflo
 from tocsin.workflows.codec import Values
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import MAX_EVENTS, MESSAGES, Event, Kind
+from tocsin.workflows.next_attempt import TOO_LATE
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows import queries
 from tocsin_tasks.workflows.child_runs import sealed
 from tocsin_tasks.workflows.drafts import Draft, reproducible, requested, unrecorded
-from tocsin_tasks.workflows.limits import TOO_LATE, with_deadline, with_retry
+from tocsin_tasks.workflows.limits import with_deadline, with_retry
 from tocsin_tasks.workflows.local_activities import LocalActivities
 from tocsin_tasks.workflows.pinning import Placement
 from tocsin_tasks.workflows.reading import Reader, open_page

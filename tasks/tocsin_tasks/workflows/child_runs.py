@@ -6,14 +6,16 @@ from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
-from tocsin.workflows import definitions
+from tocsin.store.workflows.links import LINK
+from tocsin.workflows import children, definitions
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.history import Event, Kind
 
 WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
-_CALL = ("name", "args", "kwargs", "runId", "variants", "origin")
+_CALL = ("name", "args", "kwargs", "runId", "variants", "origin", "child")
+_OF_RUN = ("pool", "tier", "owner", "labels", "timeoutSec", "retryPolicy", "delaySec")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
 
@@ -29,8 +31,10 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
         options = ActivityOptions.model_validate(data["options"])
         call: dict[str, Any] = {name: data[name] for name in ("task", "runId") if name in data}
         return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
-    defaults: ActivityOptions = definitions.find(definitions.activities, data["name"]).options
-    options = ActivityOptions.model_validate(data["options"]) if "options" in data else defaults
+    if "options" in data:
+        options = ActivityOptions.model_validate(data["options"])
+    else:
+        options = definitions.find(definitions.activities, data["name"]).options
     activity = {name: data[name] for name in _CALL if name in data} | {"rules": parent.rules.number}
     # The ID of a started workflow is the name of the run's job.
     activity |= {"workflowId": parent.workflow_id} if {"/", "@"} & {*parent.workflow_id} else {}
@@ -50,17 +54,30 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
 
 
 def _child(data: dict[str, Any], parent: Decisions) -> dict[str, Any]:
-    workflow = {name: data[name] for name in _CALL if name in data}
-    workflow["workflowId"] = f"{parent.workflow_id}/{data.get('id', data['seq'])}"
-    workflow |= {"context": parent.context} if parent.context else {}
-    policy = {"onParentEnd": data["onParentEnd"], "awaited": data["awaited"]}
+    options = children.options_of(data)
+    fields = options.start_fields() | {"context": parent.context | options.context}
+    call = {name: data[name] for name in _CALL if name in data}
+    relation = {"onParentEnd": options.on_parent_end, "awaited": data["awaited"]}
+    definition = {"retryPolicy": {}, "timeoutSec": WORKFLOW_TASK_SECONDS, **relation}
+    if options.workflow_id is not None:
+        link = (
+            call
+            | relation
+            | {"name": LINK, "parentId": parent.workflow_id, "start": fields | {"workflow": data["name"]}}
+        )
+        # The link passes the end of its parent on, so it must outlive the parent.
+        on_parent_end = "abandon" if options.on_parent_end == "abandon" else "cancel"
+        return definition | {"task": {"workflow": link}, "onParentEnd": on_parent_end}
+    workflow = call | {"workflowId": children.id_of(data, parent.workflow_id)}
+    workflow |= {"context": fields["context"]} if fields["context"] else {}
+    limits = {"timeout": options.timeout_sec is not None, "maxAttempts": options.has_attempts}
+    workflow |= {"limits": [name for name in limits if limits[name]]} if any(limits.values()) else {}
     return {
         "task": {"workflow": workflow},
-        "retryPolicy": {},
-        "timeoutSec": WORKFLOW_TASK_SECONDS,
-        **policy,
-        **{name: data[name] for name in ("id", "pool") if name in data},
-        **_limit(data.get("concurrency"), data["name"]),
+        **definition,
+        **({"id": options.id} if options.id else {}),
+        **{name: fields[name] for name in _OF_RUN if name in fields},
+        **_limit(fields.get("concurrency"), data["name"]),
     }
 
 
@@ -92,4 +109,6 @@ def _options(options: ActivityOptions, name: str) -> dict[str, Any]:
     fields = {"retryPolicy": document["retryPolicy"], "timeoutSec": document["timeoutSec"]}
     if options.pool is not None:
         fields["pool"] = options.pool
+    if options.wait_for_stop:
+        fields["waitForStop"] = True
     return fields | _limit(document["concurrency"], name)

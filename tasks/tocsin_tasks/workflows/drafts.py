@@ -17,7 +17,7 @@ from typing import Any
 from tocsin.store.shards.arrays import to_text
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind
+from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, gives_up
 
 MAX_PART_EVENTS = 500
 MAX_PART_BYTES = 4 * 1024 * 1024
@@ -147,7 +147,7 @@ def requested(events: Sequence[Event]) -> dict[int, Event]:
     for event in events:
         if event.kind in REQUESTS and not event.data.get("reused"):
             requests[event.seq] = event
-        elif event.kind in (Kind.DROPPED, *ENDS_OF_REQUESTS.values()) and not event.data.get("unlessStarted"):
+        elif gives_up(event) or event.kind in ENDS_OF_REQUESTS.values():
             requests.pop(event.seq, None)
     return requests
 

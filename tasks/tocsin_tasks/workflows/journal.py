@@ -49,7 +49,7 @@ class Journal:
         return await self._write_batches.do(result)
 
     async def store_details(self, lease: Lease, details: Any) -> None:
-        """Store the details of an activity's heartbeat, for its next attempt."""
+        """Store the fields of an activity's last heartbeat."""
         await self._details_batches.do((lease, details))
 
     async def emit(self, chunk: streams.Chunk) -> None:

@@ -3,7 +3,7 @@
 The workflow's lease covers them. An activity that ends within LOCAL_SECONDS is stored only as events. An activity
 that takes longer, or fails, becomes a run that this worker is executing, with its own heartbeats, retries and slot.
 Activities go to the queues if this worker has no free slot for them, if a workflow starts many of them at once, or if
-they have a concurrency limit or a pool that this worker does not serve.
+they have a concurrency limit, `wait_for_stop`, or a pool or a name that this worker does not serve.
 
 An activity that must not be repeated after the death of its worker (one attempt, or `noRetryOn: [lease_expired]`) is
 stored as a run before it starts. All others are executed again by the next worker, as the second attempt of a run,
@@ -26,8 +26,9 @@ from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import own_run
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
+from tocsin.workflows import definitions
 from tocsin.workflows.decisions import Decisions
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history import Event, Kind, gives_up
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.child_runs import definition_of
@@ -100,8 +101,8 @@ class LocalActivities:
     def _can_be_local(self, child: ChildRun) -> bool:
         pool = child.definition.get("pool")
         return (
-            ACTIVITY in child.definition["task"]
-            and "gate" not in child.definition
+            child.definition["task"].get(ACTIVITY, {}).get("name") in definitions.activities
+            and child.definition.keys().isdisjoint(("gate", "waitForStop"))
             and (pool is None or pool in self._pools)
         )
 
@@ -159,7 +160,7 @@ class LocalActivities:
     def drop(self, events: list[Event]) -> None:
         """Stop the activities that the workflow has dropped."""
         for event in events:
-            if event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
+            if gives_up(event):
                 self._stop(event.seq)
 
     def close(self) -> None:

@@ -43,7 +43,9 @@ class Placement:
     def inherited_by(self, child: ChildRun) -> ChildRun:
         """Return an activity or child with the release of its workflow, if that has its code."""
         ((kind, task),) = child.definition["task"].items()
-        has_code = kind == ACTIVITY or (kind == WORKFLOW and _is_own(task["name"]))
+        has_code = (kind == ACTIVITY and task["name"] in definitions.activities) or (
+            kind == WORKFLOW and _is_own(task["name"])
+        )
         if self.own is None or not has_code or child.definition.get("pool") not in (None, *self.pools):
             return child
         return replace(child, definition=child.definition | {"release": self.own})

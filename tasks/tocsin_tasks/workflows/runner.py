@@ -22,6 +22,7 @@ from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.ids import RunKey
 from tocsin.store.shards import Shard
 from tocsin.store.workflows.ended import QUERY_ENDED
+from tocsin.store.workflows.links import LINK
 from tocsin.telemetry import traces
 from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import DeterminismError, OutsideError
@@ -37,6 +38,7 @@ from tocsin_tasks.execution.outcome import (
 )
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
+from tocsin_tasks.workflows import link_runner
 from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
 from tocsin_tasks.workflows.cache import WorkflowCache
 from tocsin_tasks.workflows.caller_trace import workflow_spans
@@ -106,6 +108,8 @@ class WorkflowRunner(Runner):
 
     async def _run_or_pass_on(self, reader: Reader) -> Outcome:
         claimed = reader.attempt.claimed
+        if claimed.task["workflow"]["name"] == LINK:
+            return await link_runner.run(reader, self._shards)
         placement = await self._releases.placement(claimed)
         if claimed.release is None and placement.successor:
             await reader.journal.assign(claimed.lease, placement.successor)

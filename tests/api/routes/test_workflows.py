@@ -140,12 +140,11 @@ def test_apply_does_not_replace_the_task_of_a_live_workflow(api: Api) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("few_jobs", [0, 2, 100], ids=["many jobs", "few jobs", "very few jobs"])
+@pytest.mark.parametrize("few_workflows", [0, 100], ids=["large team", "small team"])
 def test_states_are_paged_and_counted_up_to_a_limit(
-    api: Api, monkeypatch: pytest.MonkeyPatch, few_jobs: int
+    api: Api, monkeypatch: pytest.MonkeyPatch, few_workflows: int
 ) -> None:
-    monkeypatch.setattr(listing, "FEW_JOBS", few_jobs * 10)
-    monkeypatch.setattr(listing, "VERY_FEW_JOBS", few_jobs)
+    monkeypatch.setattr(listing, "FEW_WORKFLOWS", few_workflows)
     monkeypatch.setattr(workflow_list, "COUNT_LIMIT", 3)
     failed = [_failed(api, f"failed-{number}") for number in range(3)]
     live = [_start(api, f"live-{number}") for number in range(4)]
@@ -175,8 +174,11 @@ def test_teams_have_separate_workflows_of_the_same_id(
 ) -> None:
     workflow_id = colliding_name("order")
     own_run, their_run = (start_workflow(team, workflow_id) for team in (api, other))
-    for few_jobs in (workflow_listing.FEW_JOBS, 0):  # the list has other statements for a large team
-        monkeypatch.setattr(workflow_listing, "FEW_JOBS", few_jobs)
+    for few_workflows in (
+        workflow_listing.FEW_WORKFLOWS,
+        0,
+    ):  # the list has other statements for a large team
+        monkeypatch.setattr(workflow_listing, "FEW_WORKFLOWS", few_workflows)
         assert listed(api, "/workflows", "runId") == [own_run]
     problem(api.http.get(f"/workflows/{their_run}/history"), 404, "not_found")
     problem(api.http.post(f"/workflows/{their_run}/terminate"), 404, "not_found")
@@ -234,7 +236,7 @@ def test_deletion_warns_that_a_live_workflow_loses_its_id(api: Api) -> None:
 def test_invalid_id_of_an_update_is_refused_with_the_valid_characters(api: Api) -> None:
     response = api.http.post(f"/workflows/{_start(api)}/update", json={"name": "add", "id": "a/b"})
     assert "`:` and `-`" in response.json()["errors"][0]["fix"]
-    assert "`_` and `-`" in _post_start(api, "a/b").json()["errors"][0]["fix"]
+    assert "replace the slash" in _post_start(api, "a/b").json()["errors"][0]["fix"]
 
 
 def test_start_that_replaces_a_run_warns_that_refuse_does_not_prevent_it(api: Api) -> None:

@@ -47,20 +47,30 @@ _BLOCKS = {
     "gather": 2,
     "settle": 3,
     "group": 2,
+    "named_child": 1,
+    "retried_child": 1,
 }
+# With IDs of the team, or with effects that depend on the timing. `stopped` has no block.
+OF_FAMILIES = {"team_child": 1, "handle": 1, "stopped": 0}
 
 
-def generate(chance: random.Random, *, may_fail: bool, first: int = 0) -> list[list[Statement]]:
+def generate(
+    chance: random.Random, *, may_fail: bool, first: int = 0, with_families: bool = False
+) -> list[list[Statement]]:
     """Return a program with up to three chapters, whose statements have numbers from `first` on."""
-    names = (f"e{number}" for number in count(first))
+    names, kinds_of_blocks = (
+        (f"e{number}" for number in count(first)),
+        _BLOCKS | (OF_FAMILIES if with_families else {}),
+    )
 
     def block(depth: int, may_fail: bool) -> list[Statement]:
         statements = []
         for _ in range(chance.randint(1, 3 if depth == 2 else 2)):
             draw = chance.random()
             if depth and draw < 0.4:
-                kind = chance.choice(list(_BLOCKS))
-                blocks = [block(depth - 1, may_fail and kind != "detached") for _ in range(_BLOCKS[kind])]
+                kind = chance.choice(list(kinds_of_blocks))
+                may_fail_inside = may_fail and kind not in ("detached", "retried_child")
+                blocks = [block(depth - 1, may_fail_inside) for _ in range(kinds_of_blocks[kind])]
                 statements.append([kind, next(names), *blocks])
             else:
                 kinds = FAILURES if may_fail and draw > 0.85 else ("slow",) if draw < 0.01 else _SIMPLE
@@ -200,7 +210,7 @@ async def execute(tag: str, statements: list[Statement], after: str | None) -> s
         if kind in EFFECTS:
             await _effect(tag, kind, name, after or "-")
             after = after and name
-        elif blocks:
+        elif blocks or kind == "stopped":
             await _block(tag, kind, name, blocks, after)
         elif kind == "sleep":
             await asyncio.sleep(0.05)
@@ -222,6 +232,21 @@ async def _block(tag: str, kind: str, name: str, blocks: list[list[Statement]], 
             await part.with_options(on_parent_end="terminate" if kind == "child" else "cancel").child(
                 tag, blocks[0]
             )
+        case "named_child":
+            await part.with_options(id=name, timeout="1h").child(tag, blocks[0])
+        case "retried_child":
+            await second_try.with_options(max_attempts=2, retry_policy={"initial": "0s"}).child(
+                tag, blocks[0]
+            )
+        case "team_child":
+            await part.with_options(workflow_id=f"{tag}:{name}", if_ended="refuse").child(tag, blocks[0])
+        case "handle":
+            options = {"workflow_id": f"{tag}:{name}"} if int(name[1:]) % 2 else {}
+            handle = await signalled.with_options(**options).start_child(tag, blocks[0])
+            await handle.signal("proceed")
+            await handle
+        case "stopped":
+            await _stop(tag, name)
         case "detached":
             part.detached(tag, blocks[0])
         case "timeout":
@@ -241,6 +266,56 @@ async def _block(tag: str, kind: str, name: str, blocks: list[list[Statement]], 
 @workflow(trusted=["workflows.effects"])
 async def part(tag: str, statements: list[Statement]) -> None:
     await execute(tag, statements, None)
+
+
+@workflow(trusted=["workflows.effects"])
+async def second_try(tag: str, statements: list[Statement]) -> None:
+    if workflow.info().chapter == 1:
+        raise KeyError("first attempt")
+    await execute(tag, statements, None)
+
+
+@workflow(trusted=["workflows.effects"])
+async def signalled(tag: str, statements: list[Statement]) -> None:
+    signals: list[bool] = []
+
+    @workflow.signal
+    def proceed() -> None:
+        signals.append(True)
+
+    await workflow.until(lambda: signals)
+    await execute(tag, statements, None)
+
+
+@activity(timeout="1h", heartbeat="30m", wait_for_stop=True)
+def write_until_stopped(tag: str, name: str) -> None:
+    try:
+        while True:
+            activity.heartbeat()
+            time.sleep(0.05)
+    finally:
+        time.sleep(0.2)
+        Ledger(tag).add(f"written {name}")
+
+
+@activity
+def clean_up(tag: str, name: str) -> None:
+    Ledger(tag).add(f"cleaned {name}")
+
+
+@workflow(trusted=["workflows.effects"], wait_for_stop=True)
+async def writer(tag: str, name: str) -> None:
+    await write_until_stopped(tag, name)
+
+
+async def _stop(tag: str, name: str) -> None:
+    """Cancel an activity, a child or a child with an ID of the team, and clean up after it."""
+    team_child = writer.with_options(workflow_id=f"{tag}:{name}").child
+    try:
+        async with asyncio.timeout(1):
+            await (write_until_stopped, writer.child, team_child)[int(name[1:]) % 3](tag, name)
+    except TimeoutError:
+        await clean_up(tag, name)
 
 
 @workflow(trusted=["workflows.effects"])

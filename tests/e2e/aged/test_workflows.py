@@ -62,7 +62,8 @@ class Past:
             f"DELETE FROM {days.name_of('runs', days.day_of(new.scheduled_at))} WHERE job_id = %s",
             (new.job_id,),
         )
-        self.db.execute("DELETE FROM triggers WHERE job_id = %s", (new.job_id,))
+        for table in ("triggers", "workflows"):
+            self.db.execute(f"DELETE FROM {table} WHERE job_id = %s", (new.job_id,))
         for table in ("jobs", "workflow_jobs"):
             self.db.execute(
                 f"UPDATE {table} SET created_at = %s WHERE job_id = %s", (self.ago(age), new.job_id)

@@ -30,7 +30,7 @@ def client(api: Api) -> Client:
         ({"ifRunning": "wait"}, "ifRunning", "#/ifRunning"),
         ({"retry_policy": {"maxAttempts": 0}}, "retry_policy['maxAttempts']", "#/retryPolicy/maxAttempts"),
         ({"delay": "-5s"}, "delay", "#/delay"),
-        ({"id": "a b"}, "id", "#/id"),
+        ({"id": "a/b"}, "id", "#/id"),
     ],
 )
 def test_start_names_its_keyword(client: Client, options, name: str, pointer: str) -> None:
@@ -44,7 +44,7 @@ def test_start_names_its_keyword(client: Client, options, name: str, pointer: st
 
 def test_generated_id_is_blamed_on_the_workflow(client: Client) -> None:
     with pytest.raises(RefusedError, match=r"\]: workflow: "):
-        client.start_workflow("no good")
+        client.start_workflow("no/good")
 
 
 def test_secret_is_refused_in_a_call_by_name(client: Client) -> None:

@@ -72,7 +72,7 @@ def story(client):
     yield [run.with_options(id="same", timeout=PATIENCE).update("look", "Bob") for _ in range(2)]
     yield outcome(run.with_options(id="same").update, "other")
     yield outcome(run.answer, id="unknown"), outcome(client.workflow, "unknown")
-    yield outcome(start, "a"), outcome(start, "not valid"), outcome(start, "b", pool="not valid")
+    yield outcome(start, "a"), outcome(start, "not/valid"), outcome(start, "b", pool="not valid")
     with pytest.warns(UserWarning, match="in_vain was not started"):
         client.start_workflow(code.in_vain, id="a", if_running="use")
     yield start("a", if_running="use", signal=("decide", "yes")).run_id == run.run_id
@@ -157,16 +157,12 @@ def test_environment_ends_with_its_block():
     "call",
     [
         lambda run: list(client.jobs()),
-        lambda run: list(run.stream()),
         lambda run: run.pause(),
-        lambda run: client.workflow("first/1"),
-        lambda run: client.start_workflow(code.approval, "8", concurrency={"max": 1}),
-        lambda run: client.start_workflow(code.approval, "8", concurrency={"perMinute": 1}),
-        lambda run: client.execute_workflow(code.in_vain, retry_policy={"maxAttempts": 2}),
+        lambda run: run.reset(),
     ],
 )
 def test_unsupported_call_fails_immediately(environment, call):
-    run = client.start_workflow(code.approval, "7", id="first", concurrency={"max": 1})
+    run = client.start_workflow(code.approval, "7", id="first")
     with pytest.raises(NotImplementedError, match=r"does not support .*tocsin dev"):
         call(run)
 

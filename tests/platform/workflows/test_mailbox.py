@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tocsin import activity, workflow
-from tocsin.workflows.history import MAX_VALUE_BYTES, Kind
-from tocsin.workflows.testing import UpdateError, run, start
+from tocsin.workflows.history import MAX_VALUE_BYTES, Event, Kind
+from tocsin.workflows.testing import UpdateError, replay, run, start
 
 
 @workflow
@@ -39,7 +39,9 @@ async def cart(is_async: bool) -> list[str]:
 @pytest.mark.parametrize("is_async", [False, True])
 def test_waiting_signals_keep_their_order(is_async: bool) -> None:
     flow = start(cart, is_async)
-    for signal in (("misspelled",), ("add", "tea"), ("clear",), ("add", "milk")):
+    unknown = Event(kind=Kind.SIGNAL, at=flow.now, data={"name": "misspelled", "args": [], "kwargs": {}})
+    flow._run.receive([unknown], flow.now)  # `signal` would fail the test
+    for signal in (("add", "tea"), ("clear",), ("add", "milk")):
         flow.signal(*signal)
     assert flow.finish().result == ["milk"]
 
@@ -206,6 +208,33 @@ def test_keyword_name_is_that_of_the_message_or_one_of_its_arguments() -> None:
     flow = start(staged)
     assert flow.update("rename", name="tea") is None
     assert flow.query(name="stack") != []
-    flow.signal(name="unknown")
+    with pytest.raises(AssertionError, match="has no signal unknown"):
+        flow.signal(name="unknown")
     with pytest.raises(UpdateError, match="missing a required argument: 'name'"):
         flow.update(name="rename")
+
+
+def test_signal_that_was_refused_after_waiting_stays_refused_in_code_that_accepts_it() -> None:
+    def release(*, takes_comment: bool):
+        async def approval() -> list[bool]:
+            await asyncio.sleep(60)
+            decisions: list[bool] = []
+
+            def decide(yes: bool, *comments: str) -> None:
+                decisions.append(yes)
+
+            def decide_briefly(yes: bool) -> None:
+                decisions.append(yes)
+
+            decide_briefly.__name__ = "decide"
+            workflow.signal(decide if takes_comment else decide_briefly)
+            await asyncio.sleep(60)
+            return decisions
+
+        return workflow(approval)
+
+    flow = start(release(takes_comment=False))
+    for arguments in ((True,), (False, "looks wrong"), (True,)):
+        flow.signal("decide", *arguments)
+    assert flow.finish().result == [True, True]
+    replay(release(takes_comment=True), flow.history)

@@ -72,7 +72,8 @@ def test_invalid_signals_are_ignored() -> None:
     flow = start(approval, "7")
     flow.signal("decide", {"by": "Ada"})
     flow.signal("decide", YES, "too many")
-    flow.signal("nobody takes this")
+    with pytest.raises(AssertionError, match="approval has no signal decided; its signals so far: decide"):
+        flow.signal("decided", YES)
     assert flow.query("status")["decisions"] == 0
     flow.signal("decide", YES)
     assert flow.finish().result == "Ada: yes"

@@ -14,6 +14,7 @@ import pytest
 from tests.support.paths import ROOT
 from tocsin import ActivityError, activity, workflow
 from tocsin.errors import InvalidError
+from tocsin.workflows.options import OptionError
 from tocsin.workflows.testing import run
 
 # The comment of a line is what mypy reports there: a revealed type, or the code of an error.
@@ -189,6 +190,15 @@ async def begin(client: AsyncClient, any_kind: Workflow[..., int] | Start[int] |
     reveal_type(await (await client.start_workflow(three)).result())  # list[str]
     await client.execute_workflow(three, dealy="10m")  # call-overload
 """
+
+
+def test_attempt_of_more_than_a_day_needs_heartbeats() -> None:
+    @activity(timeout=timedelta(days=21), heartbeat="15m")
+    def first_sync() -> None: ...
+
+    assert first_sync.with_options(timeout="1000h").options.timeout_sec == 3_600_000
+    with pytest.raises(OptionError, match="without heartbeats can last at most 24h; add a heartbeat"):
+        first_sync.with_options(heartbeat=None)
 
 
 @pytest.mark.slow

@@ -22,6 +22,7 @@ _TABLES = (
     "dead_runs",
     "runs",
     "workflow_jobs",
+    "workflows",
     "jobs",
 )
 
@@ -32,7 +33,7 @@ class Driver:
     def __init__(self, incidents: Incidents, seed: int) -> None:
         self.chance, self.tag, self._incidents = random.Random(seed), f"p{seed}", incidents
         self.is_cancelled = self.chance.random() < 0.25
-        self.program = generate(self.chance, may_fail=not self.is_cancelled)
+        self.program = generate(self.chance, may_fail=not self.is_cancelled, with_families=True)
         self.ledger = incidents.ledger(self.tag)
         self.sent: list[str] = []
         self.actions: Counter[str] = Counter()
@@ -143,10 +144,17 @@ class Driver:
                 barred |= {name} if is_barred and len(keys[name]) == 1 else set()
             elif kind == "changed":
                 problems.append(f"the value of {fields[0]} changed")
-            else:
+            elif kind not in ("written", "cleaned"):
                 barred, is_barred = set(), kind != "resumed"
         once = {name for kind, name, *_ in statements if kind == "once"}
         may_repeat = self.actions["reset"] or self.actions["repair"]  # work in progress, with its key
+        for name in {name for kind, name, *_ in statements if kind == "stopped"}:
+            events = [kind for kind, *fields in lines if fields == [name]]
+            if not (self.is_cancelled or "cleaned" in events):
+                problems.append(f"the cleanup of {name} is lost")
+            # A reset terminates the old run, which waits for nothing.
+            elif not may_repeat and "cleaned" in events and events[-1] != "cleaned":
+                problems.append(f"{name} was written after its cleanup")
         for name, used in keys.items():
             if len(set(used)) > 1 or (len(used) > 1 and (name in once or not may_repeat)):
                 problems.append(f"{name} happened {len(used)} times")

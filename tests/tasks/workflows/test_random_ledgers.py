@@ -1,4 +1,4 @@
-"""Random programs on real workers, with messages, pauses, cancellations and resets at random points.
+"""Random programs on real workers and two shards, with messages, pauses, cancellations and resets at random points.
 
 No effect happens twice, none begins after a cancellation or during a pause, and none is lost. `LEDGER_SEEDS=7,12`
 repeats single programs; the timing of a run is not repeatable.
@@ -48,15 +48,15 @@ def check(incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Drive
 
 
 @pytest.mark.slow
-def test_no_effect_is_repeated_lost_or_begun_too_late(incidents: Incidents) -> None:
+def test_no_effect_is_repeated_lost_or_begun_too_late(sharded_incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(incidents, map(int, chosen.split(",")) if chosen else range(60))
+    check(sharded_incidents, map(int, chosen.split(",")) if chosen else range(60))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(0, 5000, 500))
-def test_five_thousand_programs(incidents: Incidents, first: int) -> None:
-    check(incidents, range(first, first + 500))
+def test_five_thousand_programs(sharded_incidents: Incidents, first: int) -> None:
+    check(sharded_incidents, range(first, first + 500))
 
 
 @pytest.mark.slow

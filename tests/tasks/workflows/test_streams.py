@@ -55,7 +55,8 @@ def test_stream_is_live_resumes_and_spans_attempts_and_chapters(shop: Shop, clie
     http = shop.platform.client
     events = http.get("/workflows/chat/stream", headers={"last-event-id": f"{run.run_id}/5"}).text
     assert [line for line in events.splitlines() if line[:3] in ("eve", "id:")] == [
-        "event: item", f"id: {run.run_id}/6", "event: end", f"id: {run.run_id}/6 end",
+        "event: item", f"id: {run.run_id}/{items[5].position}", "event: end",
+        f"id: {run.run_id}/{items[5].position} end",
     ]  # fmt: skip
     assert (
         http.get("/workflows/chat/stream", headers={"last-event-id": f"{run.run_id}/6 end"}).status_code
@@ -222,3 +223,22 @@ def test_open_reader_gets_an_error_when_a_restore_removes_what_it_has_read(
     with pytest.raises(RefusedError) as raised:
         next(reader)
     assert raised.value.code == code
+
+
+@pytest.mark.slow
+def test_position_is_refused_when_a_restore_has_given_its_id_to_another_item(
+    shop: Shop, client: Client
+) -> None:
+    shop.worker(**WORKER)
+    run = client.start_workflow(streaming.chat)
+    *_, last = islice(run.stream(timeout=PATIENCE), 5)
+    run.signal("close")
+    assert [item.value for item in run.stream(last.position)] == CHAT[5:]
+    emitted_again = """UPDATE run_logs SET lines = '["' || (to_json(now()) #>> '{}') || substr(lines, strpos(lines, '",'))"""
+    shop.platform.database.execute(emitted_again)
+    with pytest.raises(RefusedError, match=f"has no item {last.position}"):
+        list(run.stream(last.position))
+    reconnected = shop.platform.client.get(
+        f"/workflows/{run.run_id}/stream", headers={"Last-Event-ID": f"{run.run_id}/{last.position}"}
+    )
+    assert reconnected.json()["code"] == "bad_cursor"

@@ -285,7 +285,7 @@ def test_invalid_starts_write_nothing(client, application):
     with connection.transaction():
         for id, message in (
             (None, "needs an ID"),
-            ("order 7", "not a valid workflow ID"),
+            ("order/7", "not a valid workflow ID"),
             (7, "not a valid"),
         ):
             with pytest.raises(ValueError, match=message):

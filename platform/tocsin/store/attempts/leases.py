@@ -188,7 +188,7 @@ async def heartbeat(conn: Connection, held: Sequence[Lease], *, lease: timedelta
 
 
 async def note_details(conn: Connection, details_by_lease: Sequence[tuple[Lease, Any]]) -> None:
-    """Store the details that activities sent with their heartbeats, if their leases are still held."""
+    """Store `heartbeatAt` and `details` of the last heartbeats of activities, if their leases are still held."""
     held = [lease for lease, _ in details_by_lease]
     encoded = [json.dumps(value) for _, value in details_by_lease]
     async with session_settings(conn):

@@ -87,6 +87,16 @@ def unclaimed(conn: Connection, owned: Owned, *, older_than: float) -> list[RunK
         return [_key(*row) for row in conn.execute(sql.UNCLAIMED, arguments)]
 
 
+def recently_queued(
+    conn: Connection, owned: Owned, *, older_than: float, younger_than: float
+) -> list[QueuedRun]:
+    """Return at most PAGE runs that have been queued for a time between these seconds. Takes no lock."""
+    ages = {"age": timedelta(seconds=older_than), "oldest": timedelta(seconds=younger_than)}
+    with session_settings(conn):
+        rows = named_rows(conn, sql.RECENTLY_QUEUED, ages | {"partitions": list(owned), "limit": PAGE})
+    return [queued_run(row) for row in rows]
+
+
 def republish(conn: Connection, owned: Owned, keys: Sequence[RunKey], *, older_than: float) -> ReapResult:
     """Return those of these runs for publishing that are still unclaimed. They must be one of their `groups`."""
     result = ReapResult()

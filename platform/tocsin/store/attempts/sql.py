@@ -1,6 +1,7 @@
 """Statements about attempts that change no run; `store/transitions` has the others."""
 
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
+from tocsin.store.run_sql.routing import POOL
 
 # Index: jobs_pkey; in key order, like every statement that locks jobs, and before the runs.
 LOCK_JOBS = """
@@ -51,6 +52,15 @@ UNCLAIMED = """
 SELECT job_id, scheduled_at FROM live_runs
 WHERE partition_id = ANY(%(partitions)s) AND status = 'queued' AND fired_at < (SELECT clock_timestamp()) - %(age)s
 ORDER BY fired_at LIMIT %(limit)s
+"""
+
+# Index: runs_queued, jobs_pkey. Cost: the runs that were queued in this time and are still unclaimed.
+RECENTLY_QUEUED = f"""
+SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace, {POOL} AS pool
+FROM (
+    SELECT * FROM live_runs WHERE partition_id = ANY(%(partitions)s) AND status = 'queued'
+      AND fired_at BETWEEN (SELECT clock_timestamp()) - %(oldest)s AND (SELECT clock_timestamp()) - %(age)s LIMIT %(limit)s
+) r, LATERAL (SELECT * FROM jobs j WHERE j.partition_id = r.partition_id AND j.job_id = r.job_id LIMIT 1) j
 """
 
 # Index: triggers_pkey, jobs_pkey. A resume leaves out locked triggers, and a resume by 0.3.0 all of them.

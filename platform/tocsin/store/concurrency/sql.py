@@ -59,11 +59,23 @@ LEFT JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
 ORDER BY {queue_order("q")}
 """
 
+# Whether the ended workflow `k`, or a child that it has awaited, has an activity that is still stopping.
+# Index: workflows_pkey, runs_leased. Cost: the running runs of its partition.
+_IS_STOPPING = f"""EXISTS (
+    SELECT FROM workflows w, LATERAL (
+        SELECT partition_id, (own #>> '{{of,job}}')::uuid AS job_id, (own #>> '{{of,at}}')::timestamptz AS scheduled_at
+        FROM live_runs WHERE partition_id = w.partition_id AND status = 'running' AND task_kind <> 'workflow' AND own ? 'of'
+        OFFSET 0) a
+    JOIN workflows p ON p.partition_id = a.partition_id AND p.job_id = a.job_id AND p.scheduled_at = a.scheduled_at
+    WHERE w.partition_id = k.partition_id AND w.job_id = k.job_id AND w.scheduled_at = k.scheduled_at
+      AND (w.job_id, w.scheduled_at) IN ((p.job_id, p.scheduled_at), (p.repair_job, p.repair_at))
+      AND NOT EXISTS (SELECT FROM {live_run_of("a")} parent) OFFSET 0)"""
 # Index: runs_pkey, gate_queue_pkey. For runs with a permit: whether each has ended or waits for
 # a resume, whether it is in the queue, and whether it is there for a retry.
 STATES = f"""
 SELECT k.job_id, k.scheduled_at,
-       (r.status IS NULL OR r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause') IS TRUE,
+       CASE WHEN r.status IS NULL THEN NOT {_IS_STOPPING}
+            ELSE (r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause') IS TRUE END,
        q.job_id IS NOT NULL, q.job_id IS NOT NULL AND {accounts.HAS_BEGUN}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN {live_run_of("k")} r ON true

@@ -15,6 +15,7 @@ from tocsin.ids import format_job_id, parse_job_id, partition_of, partition_of_n
 from tocsin.model.defaults import completed, with_extras
 from tocsin.model.job import NAME_PATTERN
 from tocsin.model.status import TriggerKind
+from tocsin.model.workflow_id import fix_for
 from tocsin.schedules import Schedule
 from tocsin.store.jobs.next_trigger import next_run_at
 from tocsin.store.schema.tables import jobs, triggers
@@ -62,7 +63,7 @@ class Job:
 def parse_ref(text: str, namespace: str) -> JobRef:
     """Parse `job_…` or `name:<name>`. Raises NotFoundError for any other text."""
     name = text.removeprefix("name:")
-    if name != text and re.fullmatch(NAME_PATTERN, name):
+    if name != text and (re.fullmatch(NAME_PATTERN, name) or not fix_for(name)):
         return JobRef(partition=partition_of_name(namespace, name), namespace=namespace, name=name)
     job_id = parse_job_id(text)
     if job_id is None:

@@ -118,7 +118,7 @@ WHOLE: tuple[Table, ...] = (
     s.jobs, s.triggers, s.gaps, s.idempotency_keys, s.partitions, s.secrets, s.secret_uses, s.dead_runs,
     s.workflow_inbox, s.workflow_jobs, s.audit_events, gate_queue, permits, s.takeovers, s.checks, s.breaches, s.level_days,
     s.backfills, s.upstream_uses, s.upstream_waits, s.last_outcomes, s.old_failures, s.job_events,
-    s.notices, s.notice_jobs, s.notice_cursors, s.delayed_tasks, s.delayed_revocations,
+    s.notices, s.notice_jobs, s.notice_cursors, s.delayed_tasks, s.delayed_revocations, s.workflows, s.workflow_links,
 )  # fmt: skip
 HISTORY: tuple[Table, ...] = (s.runs, s.attempts, s.run_outputs, s.run_logs, s.workflow_events)
 FENCED = (*WHOLE, *HISTORY)  # the triggers of `runs` keep `old_live_runs` in each shard

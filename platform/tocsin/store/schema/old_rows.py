@@ -108,6 +108,12 @@ RULES: dict[str, Rule] = {
         " AND o.task_kind = 'workflow' AND ON_DAYS(o.scheduled_at)"
         " AND o.scheduled_at BETWEEN x.scheduled_at - interval '1 hour' AND x.scheduled_at)",
     ),
+    # workflows_age
+    "workflows": Rule("workflows", "started_at < %(history)s", of_run=_without("runs", _SAME_RUN)),
+    "workflow_links": Rule(
+        "workflow_links",
+        f"scheduled_at < %(retention)s AND {_without('workflows', 'o.scheduled_at = x.scheduled_at')}",
+    ),
     # Only notices with an undelivered message: the notifier deletes the others when they have ended.
     "notices": Rule("notices", "changed_at < %(retention)s AND coalesce(next_at, failed_at) IS NOT NULL"),
     "notice_jobs": Rule(

@@ -355,9 +355,70 @@ workflow_jobs = Table(
     Column("sort", Text, nullable=False),
     Column("created_at", Instant, nullable=False, server_default=NOW),
     PrimaryKeyConstraint("partition_id", "job_id"),
+    # Read by API processes of 0.4.0.
     Index("workflow_jobs_newest", "created_at", "job_id", postgresql_where=text("sort <> 'hidden'")),
     Index("workflow_jobs_age", "created_at", postgresql_where=text("sort <> 'job'")),
     comment="Which jobs are workflows",
+)
+
+workflows = Table(
+    "workflows",
+    metadata,
+    *_key(),
+    Column("scheduled_at", Instant, nullable=False),
+    Column("namespace", Text, nullable=False),
+    Column("name", Text, nullable=False),  # of the job of its root
+    Column("path", Text, nullable=False),  # IDs below the root, such as `/ship/3`; empty for the root itself
+    Column("function", Text, nullable=False),
+    Column("started_at", Instant, nullable=False),  # creation of the run
+    # The run at the top of its parents; itself without a parent.
+    Column("root_job", UUID(as_uuid=True), nullable=False),
+    Column("root_at", Instant, nullable=False),
+    # The run whose reset repairs this one: the nearest one that no parent awaits.
+    Column("repair_job", UUID(as_uuid=True), nullable=False),
+    Column("repair_at", Instant, nullable=False),
+    Column("lineage", UUID(as_uuid=True), nullable=False),  # the same for a run and all its resets
+    Column("parent_lineage", UUID(as_uuid=True)),
+    # Whether the name of its job selects this run; true for children. Concurrent starts of a declared job may leave
+    # two such runs until its next one, because a start never waits for a lock here.
+    Column("is_current", Boolean, nullable=False),
+    # The newest run that continues or repeats this one.
+    Column("replaced_by_job", UUID(as_uuid=True)),
+    Column("replaced_by_at", Instant),
+    # Of a link: the workflow that it stands for; see `store/workflows/links.py`.
+    Column("linked_job", UUID(as_uuid=True)),
+    Column("linked_at", Instant),
+    PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
+    Index("workflows_team", "namespace", "is_current", "started_at", "job_id", "scheduled_at"),
+    Index("workflows_current", "job_id", postgresql_where=text("is_current AND path = ''")),
+    Index(
+        "workflows_children",
+        "parent_lineage",
+        text('"right"(path, 200)'),
+        postgresql_where=text("parent_lineage IS NOT NULL"),
+    ),
+    Index("workflows_age", "started_at"),
+    comment="Identity of each run of a workflow, however it was started; written by triggers",
+)
+
+workflow_links = Table(
+    "workflow_links",
+    metadata,
+    Column("partition_id", SmallInteger, nullable=False),
+    Column("lineage", UUID(as_uuid=True), nullable=False),  # of the link
+    Column("job_id", UUID(as_uuid=True), nullable=False),
+    Column("scheduled_at", Instant, nullable=False),
+    # The newest run of the link, in the partition of the parent.
+    Column("link_job", UUID(as_uuid=True), nullable=False),
+    Column("link_at", Instant, nullable=False),
+    Column("parent_run", Text),  # NULL: the parent has not started the workflow, and only waits for it
+    Column("parent_id", Text),
+    # The workflow has ended, and no node has woken the link yet.
+    Column("is_due", Boolean, nullable=False, server_default=text("false")),
+    PrimaryKeyConstraint("partition_id", "lineage"),
+    Index("workflow_links_run", "job_id", "scheduled_at"),
+    Index("workflow_links_due", "partition_id", postgresql_where=text("is_due")),
+    comment="Parents of workflows that have an ID of their own, in the partition of that ID",
 )
 
 gaps = Table(

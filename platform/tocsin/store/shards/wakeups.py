@@ -18,6 +18,8 @@ NODES_CHANNEL = "tocsin"
 NOTIFY = f"SELECT pg_notify('{NODES_CHANNEL}', '')"
 # Payload for nodes: workers were notified as well, so a node need not hurry.
 WORKERS_FIRST = "start"
+# Payload for nodes: a workflow with a link has ended; sent by the function `workflow_ended`.
+LINKS = "links"
 # The payload is the queue that a worker must serve to claim new runs, and the runs, separated by spaces.
 START_CHANNEL = "tocsin_start"
 # The payload lists runs that have ended, `<run>/<ID>` for answers and `<run>#stream` for items, separated by spaces.

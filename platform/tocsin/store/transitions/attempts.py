@@ -71,7 +71,7 @@ FROM asked a, clock c
 WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = a.attempt
   AND (r.status = 'queued' OR r.lease_token = a.token)
-RETURNING a.n, a.name, a.owner, a.namespace, a.zone AS time_zone, a.json_body, a.skips_overlap, a.beat_app, a.pool,
+RETURNING a.n, a.name, coalesce(r.own ->> 'owner', a.owner) AS owner, a.namespace, a.zone AS time_zone, a.json_body, a.skips_overlap, a.beat_app, a.pool,
           coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry)::text AS retry_policy,
           coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
           r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS blocks_others, r.cancel_requested,

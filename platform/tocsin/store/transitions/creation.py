@@ -216,10 +216,12 @@ FROM started
 
 # Index: runs_pkey of the scheduled days. Inserts activities and children of workflows as runs; after STORE_TASKS, in the same
 # transaction. Those with a token are executed by the worker of their workflow, the others are queued.
-START_CHILDREN = """
+START_CHILDREN = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERIALIZED (
     SELECT r.partition_id, a.job_id, r.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
-           r.job_id AS of_job, r.own ->> 'pool' AS pool, r.job_version, r.tier, a.own, a.token, a.attempt,
+           r.job_id AS of_job, r.own ->> 'pool' AS pool, r.own ->> 'owner' AS owner, r.own -> 'labels' AS labels, r.job_version,
+           coalesce(a.own ->> 'tier', r.tier) AS tier, a.own, a.token, a.attempt,
+           (SELECT now FROM clock) + nullif((a.own ->> 'delaySec')::float8, 0) * interval '1 second' AS delayed_to,
            coalesce(r.kept_time, r.stands_for) AS kept_time
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(own_jobs)s::uuid[], %(owns)s::jsonb[],
                 %(own_tokens)s::uuid[], %(own_attempts)s::int4[])
@@ -229,8 +231,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERI
 ), hidden AS (
     INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool, timeout_us, overlap,
                       max_running, queue_limit, deleted_at)
-    SELECT DISTINCT ON (w.job_id) j.partition_id, w.job_id, j.namespace, j.name, j.owner, j.labels, j.definition, 'workflow', j.tier,
-           coalesce(w.pool, j.pool), j.timeout_us, 'allow', j.max_running, j.queue_limit, c.now
+    SELECT DISTINCT ON (w.job_id) j.partition_id, w.job_id, j.namespace, j.name, coalesce(w.owner, j.owner),
+           j.labels || coalesce(w.labels, '{{}}'), j.definition, 'workflow', j.tier, coalesce(w.pool, j.pool), j.timeout_us, 'allow', j.max_running, j.queue_limit, c.now
     FROM children w JOIN jobs j ON j.partition_id = w.partition_id AND j.job_id = w.of_job, clock c
     ON CONFLICT DO NOTHING
 ), known AS (
@@ -242,17 +244,20 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERI
     FROM children, clock c WHERE attempt > 1 ON CONFLICT DO NOTHING
 ), due AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
-    SELECT partition_id, c.now, job_id, scheduled_at, 'run', job_version, attempt FROM children, clock c WHERE token IS NULL
+    SELECT partition_id, coalesce(delayed_to, c.now), job_id, scheduled_at, 'run', job_version, attempt
+    FROM children, clock c WHERE token IS NULL
     ON CONFLICT DO NOTHING
 )
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own, created_at,
-                  release, lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at, kept_time)
+                  release, lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at, kept_time,
+                  labels, account)
 SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 'scheduled' ELSE 'running' END, 'workflow',
        w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1),
        w.own - 'release', c.now, w.own ->> 'release',
        CASE WHEN w.token IS NOT NULL THEN %(owner)s END, w.token,
-       s.at + least(%(lease)s, (w.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second'), s.at, s.at,
-       s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second', w.kept_time
+       s.at + least(%(lease)s, (w.own #>> '{{task,activity,leaseSec}}')::float8 * interval '1 second'), s.at, s.at,
+       s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second', w.kept_time, w.own -> 'labels',
+       {accounts.delay("w.delayed_to")}
 FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
 """
 

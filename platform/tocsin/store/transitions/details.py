@@ -44,7 +44,7 @@ WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at =
 
 # Index: runs_pkey of the scheduled days. Details that an activity sent with its heartbeat, for its next attempt.
 NOTE = """
-UPDATE runs r SET own = jsonb_set(r.own, '{task,activity,details}', k.details)
+UPDATE runs r SET own = jsonb_set(r.own, '{task,activity}', r.own #> '{task,activity}' || k.details)
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[], %(details)s::jsonb[])
      AS k (partition_id, job_id, scheduled_at, token, details)
 WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
@@ -79,6 +79,8 @@ MARK_RESET = f"""
 UPDATE runs SET started_at = clock_timestamp(), labels = %(labels)s, kept_time = %(kept_time)s, stands_for = %(stands_for)s
 WHERE {_RUN}
 """
+# Makes the end of a live workflow call the function `workflow_ended`, which marks its links.
+WATCH_END = f"UPDATE runs SET has_own = true WHERE {_RUN} AND finished_at IS NULL RETURNING true"
 SET_START_KEY = f"UPDATE runs SET start_key = %(start_key)s WHERE {_RUN}"
 # Index: also workflow_events_pkey. A failed run always needs its call, because a redrive can follow any later start.
 KEEP_CALL = f"""

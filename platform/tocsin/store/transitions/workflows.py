@@ -1,13 +1,15 @@
 """Statements that change the state of a workflow. `store/workflows/sql.py` explains the arguments of its tasks."""
 
 from tocsin.store.transitions.queueing import RECALL_PARTS
+from tocsin.workflows.history import STOPPED
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. Stores the workflow tasks of many workflows: appends to the
 # history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.
 # It does not end while its code has not received a signal or update of the inbox (`stale`): in that case the events before the
 # last input are stored, and the messages get `precedes`, so that the next workflow task passes them before that input. The result
 # of a local activity exists only in this statement, so as a last input it is inserted into the inbox. Updates of deleted chapters
-# keep their outcomes, under negative numbers, which are not part of the history.
+# keep their outcomes, under negative numbers, which are not part of the history. An item that has arrived during the task found the
+# workflow awake, so this statement notifies the nodes.
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own, r.own IS NULL AS is_top_level,
@@ -102,7 +104,32 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
       AND ON_DAYS(r.scheduled_at)
       AND (h.status <> 'running' OR (h.has_own IS NULL AND h.has_children))
 )
-SELECT n, status, stale FROM held
+SELECT n, status, stale, CASE WHEN status = 'scheduled' AND unread AND NOT paused THEN pg_notify('tocsin', '') END FROM held
+"""
+
+# Index: triggers_job, runs_pkey of the scheduled days. Cancels children whose ends their parent waits for, whatever their
+# `onParentEnd` is. One that has no work yet ends here, because it may wait for a permit or its delay.
+STOP_CHILDREN = f"""
+WITH children AS MATERIALIZED (
+    SELECT r.* FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+         AS k (partition_id, job_id, scheduled_at), LATERAL (
+        SELECT partition_id, job_id, scheduled_at, status = 'scheduled' AND started_at IS NULL
+               AND own #> '{{task,workflow,runId}}' IS NULL AS is_unbegun FROM runs
+        WHERE partition_id = k.partition_id AND job_id = k.job_id AND scheduled_at = k.scheduled_at AND ON_DAYS(scheduled_at)
+        OFFSET 0) r
+), withdrawn AS MATERIALIZED (
+    DELETE FROM triggers t USING children c
+    WHERE c.is_unbegun AND t.partition_id = c.partition_id AND t.job_id = c.job_id AND t.scheduled_at = c.scheduled_at RETURNING 1
+), ended AS (
+    UPDATE runs r SET cancel_requested = true, status = 'cancelled', finished_at = clock_timestamp(), reason = 'cancelled',
+           error = '{STOPPED}', suspension = NULL
+    FROM children c, (SELECT count(*) FROM withdrawn) triggers_first
+    WHERE c.is_unbegun AND r.partition_id = c.partition_id AND r.job_id = c.job_id AND r.scheduled_at = c.scheduled_at
+      AND ON_DAYS(r.scheduled_at) AND (r.status = 'scheduled' AND r.started_at IS NULL) IS TRUE
+    RETURNING r.job_id, r.scheduled_at
+)
+SELECT tell_workflow(partition_id, job_id, scheduled_at, 'cancel', 'parent', jsonb_build_object('reason', '{STOPPED}'))
+FROM children WHERE (job_id, scheduled_at) NOT IN (SELECT * FROM ended)
 """
 
 # Index: runs_pkey of the scheduled days. Gives locked runs that are queued back to the nodes, for another release.

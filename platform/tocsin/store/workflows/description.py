@@ -71,6 +71,7 @@ class Description:
     release: str | None
     events: int
     parent: RunKey | None
+    parent_id: str | None
     is_awaited: bool
     is_terminated: bool
     predecessor: RunKey | None
@@ -92,15 +93,21 @@ def describe(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Descr
     parent = own.get("of") or own.get("parent")
     state = row.wait_state if row.wait_state and row.wait_state.get("events") == row.events else {}
     last_state = (row.wait_state or {}) if row.finished_at else state
+    record = lookup.record_of(conn, key)
+    # A link has the name of its workflow only in its record.
+    function = {"name": record.function} if record and own else {}
     earlier_child = parse_run_id(task["workflow"].get("runId", "")) if own else None
     return Description(
-        workflow_id=lookup.names_of_children(conn, [key]).get(key, str(key)) if own else row.name,
-        call=task.get("workflow", {}) | from_text(row.first_event or {}),
+        workflow_id=(lookup.id_of(record) if record else str(key)) if own else row.name,
+        call=task.get("workflow", {}) | function | from_text(row.first_event or {}),
         labels=row.labels,
         pool=row.pool,
         release=row.release,
         events=row.events or 0,
-        parent=key_of(UUID(parent["job"]), datetime.fromisoformat(parent["at"])) if parent else None,
+        parent=key_of(UUID(parent["job"]), datetime.fromisoformat(parent["at"]))
+        if parent
+        else lookup.starter_of(record),
+        parent_id=record and lookup.parent_id_of(record),
         is_awaited="of" in own,
         is_terminated=bool(row.is_terminated),
         predecessor=key_of(key.job_id, row.rerun_of)

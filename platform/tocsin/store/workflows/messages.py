@@ -104,7 +104,8 @@ def lift_time_limit(conn: Connection) -> None:
     conn.execute(text("SET LOCAL statement_timeout = 0"))
 
 
-def _send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
+def send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
+    """Insert an item into the inbox of a workflow, and wake it. Raises ConflictError `workflow_ended`."""
     if kind in MESSAGES and conn.execute(_IS_CLOSING, key_parameters(key)).scalar():
         raise BusyError
     message = {"kind": kind, "item": item, "data": json.dumps(with_text(data))}
@@ -127,7 +128,7 @@ def signal(
 ) -> None:
     """Send a signal. Each attempt receives the one sent `with_start`. Raises ConflictError `workflow_ended`."""
     data = {"name": name, "args": args, "kwargs": kwargs, **({"withStart": True} if with_start else {})}
-    _send(conn, key, Kind.SIGNAL, uuid4().hex, data)
+    send(conn, key, Kind.SIGNAL, uuid4().hex, data)
 
 
 def ask(
@@ -149,7 +150,7 @@ def ask(
     answer_id = update_id or uuid4().hex
     data = {"id": answer_id, "name": name, "args": args, "kwargs": kwargs}
     try:
-        _send(conn, key, kind, answer_id, data)
+        send(conn, key, kind, answer_id, data)
     except ConflictError:
         if kind != "query":
             raise
@@ -229,10 +230,11 @@ def _reply(key: RunKey, data: dict[str, Any]) -> Reply:
     return Reply(key=key, result=answer.get("result"), error=answer.get("error"), is_complete=True)
 
 
-def cancel(conn: Connection, key: RunKey, reason: str | None) -> None:
+def cancel(conn: Connection, key: RunKey, reason: str | None, item: Event | None = None) -> None:
     """Request cancellation; the workflow's code may clean up first. Raises ConflictError `workflow_ended`.
 
-    A workflow that waits for its start has nothing to clean up, and ends immediately.
+    A workflow that waits for its start has nothing to clean up, and ends immediately. `item` is the request
+    that a link has received.
     """
     if conn.execute(_IS_WAITING, key_parameters(key)).first():
         cancellation.cancel(conn, key, reason)
@@ -240,7 +242,7 @@ def cancel(conn: Connection, key: RunKey, reason: str | None) -> None:
             raise StaleReadError  # a worker has started it in the meantime
         return
     message = f"cancelled on request: {reason}" if reason else "cancelled on request"
-    _send(conn, key, Kind.CANCEL, "cancel", {"reason": message})
+    send(conn, key, Kind.CANCEL, item.item if item else "cancel", item.data if item else {"reason": message})
 
 
 def terminate(conn: Connection, key: RunKey, reason: str | None) -> None:
@@ -251,7 +253,7 @@ def terminate(conn: Connection, key: RunKey, reason: str | None) -> None:
 
 def pause(conn: Connection, key: RunKey, reason: str | None) -> None:
     """Begin no further workflow task, activity or child. Raises ConflictError `workflow_ended`."""
-    _send(conn, key, "pause", "pause", {"reason": reason})
+    send(conn, key, "pause", "pause", {"reason": reason})
     conn.execute(_PAUSE, key_parameters(key) | {"why": reason or "paused on request"})
 
 

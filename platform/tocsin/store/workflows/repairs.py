@@ -9,7 +9,7 @@ Weakness: if corrected code no longer requests a child, the rows in that child's
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -23,10 +23,11 @@ from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.day_ranges import Days
-from tocsin.store.workflows import workflow_tasks
+from tocsin.store.workflows import lookup, workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import (
+    BY_PARENT,
     ENDINGS,
     ENDS_OF_REQUESTS,
     INPUTS,
@@ -40,7 +41,6 @@ from tocsin.workflows.identity import first_run_of
 from tocsin.workflows.messages import listed_in
 from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of, without
 
-_BY_PARENT = ("its workflow has ended", "its workflow gave it up")  # reasons of cancellations by the database
 _NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
 _INTERRUPTED = {
     "reason": Reason.CANCELLED.value,
@@ -86,6 +86,7 @@ class _Request:
     run_id: str  # of the run that it has become, if any; that of `call` may be an earlier one
     dropped: int | None = None
     ended: int | None = None
+    is_stopped: bool = False  # the code has waited for its end after it was dropped
 
 
 @dataclass(slots=True)
@@ -128,8 +129,8 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     if conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None:
         return True
     steps = _last_chapter(history(conn, key))
-    if not steps:
-        return False
+    if not steps:  # a link has no inputs, and has done work if it has started its workflow
+        return lookup.linked_run(lookup.record_of(conn, key)) is not None
     ending = next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
     requests, calls = _requests(steps, key)
     _follow_children(conn, key, requests.values())
@@ -152,7 +153,7 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     calls += [
         entry.call | ({"step": entry.step} if entry.step >= first else {}) for entry in unsettled.values()
     ]
-    script = _script(steps, first, causes, _unseen_failures(steps, requests.values())) | {
+    script = _script(steps, first, causes, requests.values()) | {
         "calls": calls,
         "hasEnded": has_ended,
         "from": str(key),
@@ -210,7 +211,7 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
                 call = {"runId": own_id, "kind": event.kind.value} | without(event.data, "reused", "more")
                 requests[event.seq] = _Request(call, request.step if request else n, own_id)
             elif request and event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
-                request.dropped = n
+                request.dropped, request.is_stopped = n, "waits" in event.data
             elif request and event.kind in ENDS_OF_REQUESTS.values() and request.ended is None:
                 request.ended = n
                 request.call |= (
@@ -301,7 +302,7 @@ def _last_failure(step: _Step, ending: Event) -> int:
 
 
 def _is_cancel_by_parent(event: Event) -> bool:
-    return event.kind is Kind.CANCEL and event.data.get("reason") in _BY_PARENT
+    return event.kind is Kind.CANCEL and event.data.get("reason") in BY_PARENT
 
 
 def _add_outcomes(
@@ -362,12 +363,16 @@ def _final_failure(conn: Connection, call: Call, recorded: dict[str, Any]) -> di
 
 def _unseen_failures(steps: Sequence[_Step], requests: Iterable[_Request]) -> set[int]:
     """Return the steps with failures of dropped requests, which must not end a request that the repair keeps."""
-    ends = (request.ended for request in requests if request.dropped is not None)
+    ends = (request.ended for request in requests if request.dropped is not None and not request.is_stopped)
     return {n for n in ends if n is not None and "error" in steps[n].input.data and not steps[n].decisions}
 
 
-def _script(steps: Sequence[_Step], first: int, causes: _Causes, omitted: set[int]) -> dict[str, Any]:
-    """Return the script without its calls and the `omitted` steps. `event` is the first event that is not copied."""
+def _script(
+    steps: Sequence[_Step], first: int, causes: _Causes, requests: Collection[_Request]
+) -> dict[str, Any]:
+    """Return the script without its calls. `event` is the first event that is not copied."""
+    omitted = _unseen_failures(steps, requests)
+    stopped = {request.ended for request in requests if request.is_stopped}
     copied = [event.seq for step in steps[:first] for event in step.decisions]
     decisions = [event for step in steps[first:] for event in step.decisions]
     return {
@@ -384,6 +389,7 @@ def _script(steps: Sequence[_Step], first: int, causes: _Causes, omitted: set[in
         "steps": [
             _stored_step(steps[n], n in causes.raised, causes.side_effects)
             | {"number": n, "open": n in causes.opened}
+            | ({"stopped": True} if n in stopped and "error" in steps[n].input.data else {})
             for n in range(first, len(steps))
             if n not in causes.withheld and n not in omitted
         ],
@@ -394,7 +400,7 @@ def _stored_step(step: _Step, has_raised: bool, omitted: set[int]) -> dict[str, 
     data = without(step.input.data, "more", "calls", "timers", "jumps")
     if step.input.kind is Kind.RESET:
         data["repeat"] = []
-    if data.get("cancelled") in _BY_PARENT:
+    if data.get("cancelled") in BY_PARENT:
         del data["cancelled"]
     decisions = [
         event

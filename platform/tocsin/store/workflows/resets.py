@@ -44,11 +44,15 @@ WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AN
 """)
 
 
-def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) -> RunKey:
+def reset(
+    conn: Connection, key: RunKey, event: int | None, reason: str | None, *, by_parent: bool = False
+) -> RunKey:
     """Start a new run with a copy of the history before `event`, and return its key.
 
-    Without `event`, or with the number of the event that ended the workflow, the workflow is repaired. Raises
-    ConflictError `no_reset_point` or `workflow_id_taken`.
+    Without `event`, or with the number of the event that ended the workflow, the workflow is repaired. A repair
+    `by_parent` also continues a workflow that its parent has cancelled.
+
+    Raises ConflictError `no_reset_point` or `workflow_id_taken`.
     """
     lift_time_limit(conn)
     reason = reason or "the workflow was reset"
@@ -65,7 +69,7 @@ def reset(conn: Connection, key: RunKey, event: int | None, reason: str | None) 
     repairs.lock(conn, key)  # also orders concurrent resets of workflows that have no ID
     first_omitted = _input_number(conn, key, event)
     _refuse_second_run(conn, key, live, is_repair=first_omitted is None)
-    if first_omitted is None:
+    if first_omitted is None and not by_parent:
         _refuse_cancelled(conn, key)
     new = manual.rerun(conn, key, may_be_live=True) if run.own is None else _continue_detached(conn, key)
     # A worker reads the history only of runs that have started before.

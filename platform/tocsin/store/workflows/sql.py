@@ -5,6 +5,14 @@ array for each workflow. `items`, those that were read from the inbox, is a JSON
 of the event: a lookup in it is a binary search, whereas a join would compare thousands of items with each other.
 """
 
+
+def cause_of(run: str) -> str:
+    """Return a query for the `type` and `reason` that a failed workflow has for its parent. Index: workflow_events_pkey."""
+    return f"""SELECT jsonb_strip_nulls(jsonb_build_object('type', e.data -> 'type', 'reason', e.data -> 'reason'))
+        FROM workflow_events e WHERE e.partition_id = {run}.partition_id AND e.job_id = {run}.job_id
+          AND e.scheduled_at = {run}.scheduled_at AND ON_DAYS(e.scheduled_at) ORDER BY e.number DESC LIMIT 1"""
+
+
 # Index: workflow_events_pkey of the scheduled days. Returns a page of the events after the last one that the worker knows
 # (`after`), or of the last chapter, and for each event whether another follows. Cost: the page; for a whole chapter also
 # one pass over it to find its first event.
@@ -36,10 +44,11 @@ ORDER BY k.n, e.number
 # with its run. A reset comes first, because the worker must know it before it replays the history. Requests to cancel or
 # pause are in every page. Only a failed activity has a retry policy here, and only one that has begun is bound by it.
 # Without `OFFSET 0`, PostgreSQL 18 plans to read all runs of a day that is still small.
-INBOX = """
+INBOX = f"""
 SELECT k.n, i.kind, i.item, i.at, i.data,
        CASE WHEN i.kind = 'activity_ended' AND a.status <> 'succeeded'
-            THEN CASE WHEN a.started_at IS NULL THEN '{}' ELSE a.own -> 'retryPolicy' END END,
+            THEN CASE WHEN a.started_at IS NULL THEN '{{}}' ELSE a.own -> 'retryPolicy' END END,
+       CASE WHEN i.kind = 'child_ended' AND a.status = 'failed' THEN ({cause_of("a")}) END,
        a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(limits)s::int4[]) WITH ORDINALITY
      AS k (partition_id, job_id, scheduled_at, items, n)
@@ -104,13 +113,13 @@ SELECT h.job_id, h.scheduled_at, EXISTS (
 # Index: runs_pkey. Cancels the activities and children that a workflow task dropped; after STORE_TASKS, in the same transaction.
 DROP = """
 SELECT drop_runs(k.partition_id, k.job_id, ARRAY(SELECT k.scheduled_at + unnest(k.seqs::int8[]) * interval '1 microsecond'),
-                 k.not_begun, 'its workflow gave it up')
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(not_begun)s::bool[], %(seqs)s::text[])
-     AS k (partition_id, job_id, scheduled_at, not_begun, seqs)
+                 k.not_begun, k.why)
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(not_begun)s::bool[], %(whys)s::text[],
+            %(seqs)s::text[]) AS k (partition_id, job_id, scheduled_at, not_begun, why, seqs)
 """
 
 # Index: workflow_inbox_pkey, workflow_events_pkey. Gives new runs the script, the history before it and the unread messages of
-# the runs that they continue; see `repairs`.
+# the runs that they continue; see `repairs`. A child that had begun does not wait for its delay again. Index: triggers_job.
 CONTINUE = """
 WITH moved AS (
     DELETE FROM workflow_inbox i
@@ -124,6 +133,10 @@ WITH moved AS (
     SELECT m.partition_id, m.new_job, m.new_at, e.number, e.kind, e.at, e.data
     FROM moved m JOIN workflow_events e ON e.partition_id = m.partition_id AND e.job_id = m.job_id
          AND e.scheduled_at = m.scheduled_at AND ON_DAYS(e.scheduled_at) AND e.number < m.first_omitted
+), undelayed AS (
+    UPDATE triggers t SET fire_at = clock_timestamp() FROM moved m
+    WHERE m.kind = 'repair' AND t.partition_id = m.partition_id AND t.job_id = m.new_job AND t.scheduled_at = m.new_at
+      AND t.fire_at > clock_timestamp()
 )
 INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, kind, item, at, data)
 SELECT partition_id, new_job, new_at, kind, item, at, data FROM moved

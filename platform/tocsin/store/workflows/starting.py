@@ -6,34 +6,33 @@ removed with the last of its runs (`store/schema/old_rows`), unless an edit has 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
-from typing import Any, Literal
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
 
-from sqlalchemy import Connection, exists, func, literal_column, or_, select, union_all, update
+from sqlalchemy import Connection, select, update
 
 from tocsin.config.queues import queue_name
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
+from tocsin.model.defaults import known_extras
 from tocsin.model.job import JobDocument
 from tocsin.model.status import FINAL, Overlap, RunStatus
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
-from tocsin.store.jobs import JobRef, workflow_id_locks
+from tocsin.store.jobs import JobRef, creation, sql, workflow_id_locks
 from tocsin.store.runs import cancellation, earlier_starts, manual
-from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.tables import live_runs, runs, workflow_jobs
-from tocsin.store.shards.arrays import run_arguments
-from tocsin.store.shards.day_ranges import Days, scan
-from tocsin.store.shards.transactions import StaleReadError, database_now, driver
+from tocsin.store.schema.tables import jobs as jobs_table
+from tocsin.store.schema.tables import runs, workflow_jobs
+from tocsin.store.shards.arrays import json_text, run_arguments
+from tocsin.store.shards.transactions import StaleReadError, database_now
 from tocsin.store.transitions import details
+from tocsin.store.workflows import lookup
+from tocsin.workflows import id_rules
 from tocsin.workflows.identity import hash_of
-
-IfRunning = Literal["fail", "use", "terminate"]
-IfEnded = Literal["start", "failed", "refuse"]
-_HORIZON_AGE = timedelta(days=3)  # at most, while a node maintains the database
+from tocsin.workflows.keywords import IfEnded, IfRunning
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +70,7 @@ def start(
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
         return _start_run(conn, ref, doc, retention, delay, start_key), None
-    is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job)
+    is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job.job_id)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], job.document["task"]["workflow"]["name"]
     # An edit by the previous release leaves the job marked as started.
@@ -83,17 +82,15 @@ def start(
         )
     if last is not None:
         key, status = last
-        _check_policy(doc.name, key, status, id_policy)
+        id_rules.check(doc.name, key, status, id_policy.if_running, id_policy.if_ended)
         # The request's key may be that of an earlier run, after it has expired.
         previous = conn.execute(select(runs.c.start_key).where(manual.run_condition(key))).scalar()
         start_key = start_key and hash_of(start_key, previous or str(key))
         if status not in FINAL:
-            cancellation.cancel(conn, key, "another workflow was started with its ID")
-    edited = job_edits.edit(
-        conn, ref, lambda _: doc.document(), lambda version: _unchanged(job, version), declares=False
-    )
+            cancellation.cancel(conn, key, id_rules.REPLACED)
+    document = _replace_job(conn, job, doc, namespace)
     if last is not None:
-        earlier_starts.keep_call(conn, last[0], job.document["task"], edited.document["task"])
+        earlier_starts.keep_call(conn, last[0], job.document["task"], document["task"])
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
     return _start_run(conn, ref, doc, retention, delay, start_key), None
@@ -116,11 +113,18 @@ def _start_run(
     return key
 
 
-def _unchanged(job: jobs.Job, version: int) -> bool:
-    """Return True, or restart the transaction: a concurrent edit may have declared the job."""
-    if version != job.version:
-        raise StaleReadError
-    return True
+def _replace_job(conn: Connection, job: jobs.Job, doc: JobDocument, namespace: str) -> dict[str, Any]:
+    """Overwrite the job of an ID that has no live run, and return its new document."""
+    of_job = (jobs_table.c.partition_id == job.partition, jobs_table.c.job_id == job.job_id)
+    version = select(jobs_table.c.version).where(*of_job, jobs_table.c.deleted_at.is_(None))
+    if conn.scalar(version.with_for_update(key_share=True)) != job.version:
+        raise StaleReadError  # a concurrent edit may have declared or deleted the job
+    document = doc.document()
+    if not job_edits.is_unchanged(job.document, document):
+        row = creation.row_of(job.job_id, namespace, doc, document, None, database_now(conn))
+        rows = json_text([row | {"version": job.version + 1, "workflow_kind": "started"}])
+        conn.exec_driver_sql(sql.UPDATE, {"rows": rows, "count": 1, "extras": known_extras()})
+    return document
 
 
 def direct_queue(doc: JobDocument) -> str | None:
@@ -132,64 +136,8 @@ def direct_queue(doc: JobDocument) -> str | None:
     return None if needs_node else queue_name(doc.tier, doc.pool, kind=WORKFLOW)
 
 
-def _check_policy(name: str, key: RunKey, status: RunStatus, id_policy: IdPolicy) -> None:
-    """Raise ConflictError if the policy rejects a new run after this one."""
-    running = status not in FINAL
-    rejected = id_policy.if_running == "fail" if running else id_policy.if_ended == "refuse"
-    if not running and id_policy.if_ended == "failed" and status == RunStatus.SUCCEEDED:
-        rejected = True
-    if rejected:
-        raise ConflictError(
-            f"workflow {name} {'is already running' if running else 'has already ended'}: {key} is {status}",
-            code="workflow_id_taken",
-            fix="choose another ID, or set ifRunning to use or terminate"
-            if running
-            else "choose another ID, or set ifEnded to start",
-        )
-
-
-def latest(conn: Connection, ref: JobRef) -> tuple[RunKey, RunStatus] | None:
-    """Return the run that the workflow's ID selects, with its status; None without runs. Raises NotFoundError."""
-    return _current_run(conn, jobs.get(conn, ref))
-
-
-def _current_run(conn: Connection, job: jobs.Job) -> tuple[RunKey, RunStatus] | None:
-    """Index: runs_pkey, old_live_runs_pkey. Cost: one statement for a live or recent run, more for an older one."""
-
-    def read(days: Days) -> Any:
-        columns = ("scheduled_at", "status")
-        return conn.execute(current_run(job.partition, job.job_id, days, columns, job.created_at))
-
-    row = next(scan(driver(conn), read), None)
-    return None if row is None else (key_of(job.job_id, row.scheduled_at), RunStatus(row.status))
-
-
-def current_run(
-    partition: Any, job_id: Any, days: Days, columns: Sequence[str], created_at: datetime | None = None
-) -> Any:
-    """Select the run that the job's name selects, provided that the job has no run after `days`.
-
-    That is the live run of a started workflow, also an older one that was redriven; otherwise the job's newest run.
-    The job's `created_at` limits the days that are read if the horizon has not been moved.
-    """
-    marks = workflow_jobs.alias("marks")
-    is_started = exists().where(
-        marks.c.partition_id == partition, marks.c.job_id == job_id, marks.c.sort == "started"
-    )
-
-    def newest(table: Any, rank: str) -> Any:
-        return (
-            select(*(table.c[name] for name in columns), literal_column(rank).label("rank"))
-            .where(table.c.partition_id == partition, table.c.job_id == job_id)
-            .order_by(table.c.scheduled_at.desc())
-            .limit(1)
-            .correlate_except(table)
-        )
-
-    live = newest(live_runs, "1").where(is_started.correlate_except(marks))
-    if created_at is not None:
-        at = live_runs.c.scheduled_at
-        live = live.where(or_(at >= created_at - _HORIZON_AGE, at < func.live_horizon()))
-    return (
-        union_all(live, newest(runs, "2").where(days.clause(runs.c.scheduled_at))).order_by("rank").limit(1)
-    )
+def _current_run(conn: Connection, job_id: UUID) -> tuple[RunKey, RunStatus] | None:
+    """Return the run that the job's name selects, with its status."""
+    key = lookup.current_run(conn, job_id)
+    status = key and conn.scalar(select(runs.c.status).where(manual.run_condition(key)))
+    return (key, RunStatus(status)) if key and status else None

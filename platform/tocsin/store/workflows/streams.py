@@ -2,7 +2,8 @@
 
 Items are stored in chunks in `run_logs`, under an attempt that no log has, so they move and expire with their run.
 Writers hold the lock of the workflow's run. Chunks are therefore committed in the order of their numbers, and a
-reader that continues after its last number gets each item once.
+reader that continues after its last number gets each item once. After a restore the numbers are used again, so a
+position also has the time of its item.
 """
 
 from __future__ import annotations
@@ -61,8 +62,9 @@ SELECT partition_id, job_id, scheduled_at, {STREAM_ATTEMPT}, last - count + 1, l
 # items of a workflow that has ended are complete.
 _READ = f"""
 SELECT k.n, r.status, start.after, page.first_line, page.lines, page.has_more,
-       page.lines IS NULL AND k.after > coalesce((
-           SELECT last_line FROM run_logs s WHERE {_OF_DAYS} ORDER BY first_line DESC LIMIT 1), 0)
+       (SELECT split_part(substr(lines, 1, 40), '"', 2) FROM (
+           SELECT last_line, lines FROM run_logs s WHERE {_OF_DAYS} AND first_line <= k.after
+           ORDER BY first_line DESC LIMIT 1) s WHERE last_line >= k.after)
 FROM unnest({_KEYS}, %(afters)s::int4[], %(namespaces)s::text[])
      WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, namespace, n)
 CROSS JOIN LATERAL (
@@ -125,6 +127,16 @@ class Item:
     run_id: str | None
     attempt: int | None
 
+    @property
+    def position(self) -> str:
+        """Place after this item, with its time."""
+        return position_of(self.id, self.at)
+
+
+def position_of(number: int, at: datetime) -> str:
+    """Return the position after the item with this number and time."""
+    return f"{number}-{to_micros(at):x}"
+
 
 class Position(NamedTuple):
     """Place of a reader of this team: after an item or, with a negative number, that far before the end."""
@@ -141,7 +153,7 @@ class Page:
     status: str
     items: list[Item] = field(default_factory=list)
     has_more: bool = False
-    is_beyond_end: bool = False  # the position is after the last item, as after a restore
+    previous_at: datetime | None = None  # time of the item that the position names; None if there is none
 
 
 def announcement(key: RunKey) -> str:
@@ -209,8 +221,10 @@ def _read_query(positions: Sequence[Position]) -> tuple[str, dict[str, Any]]:
 
 def _pages(rows: Iterable[Any], count: int) -> list[Page | None]:
     pages: list[Page | None] = [None] * count
-    for n, status, after, first, text, has_more, is_beyond_end in rows:
-        page = pages[n - 1] = pages[n - 1] or Page(status, is_beyond_end=is_beyond_end)
+    for n, status, after, first, text, has_more, previous_at in rows:
+        page = pages[n - 1] = pages[n - 1] or Page(
+            status, previous_at=previous_at and datetime.fromisoformat(previous_at)
+        )
         if text is not None:
             time, source, values = json.loads(text)
             at, (activity, run_id, attempt) = datetime.fromisoformat(time), source or (None, None, None)

@@ -20,7 +20,7 @@ from tocsin.store.transitions import creation, details, workflows
 from tocsin.store.workflows import sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.exact_json import task_with_text, with_text
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history import GIVEN_UP, STOPPED, Kind
 
 _CHUNK_ITEMS = 100
 
@@ -35,7 +35,8 @@ async def store(
     """Store workflow tasks, and start the activities and children that they requested."""
     arguments = attempts | workflow_task_arguments(workflow_tasks)
     days = Days.of_keys(keys)
-    stored = await (await execute_long(conn, days.bind(workflows.STORE_TASKS), arguments)).fetchall()
+    cursor = await execute_long(conn, days.bind(workflows.STORE_TASKS), arguments)
+    stored = [row[:3] for row in await cursor.fetchall()]
     children = [
         (keys[n - 1], child)
         for n, status, is_stale in stored
@@ -73,10 +74,13 @@ def run_changes(
     """Return the statements that drop activities and change labels, which follow the other results of a batch."""
     statements = (
         (sql.DROP, dropped_arguments(keys, workflow_tasks)),
+        (workflows.STOP_CHILDREN, stopped_arguments(keys, workflow_tasks)),
         (details.LABEL, label_arguments(keys, workflow_tasks)),
     )
     return [
-        (Days.of_keys(keys).bind(statement), arguments) for statement, arguments in statements if arguments
+        (Days.with_children(keys).bind(statement), arguments)
+        for statement, arguments in statements
+        if arguments
     ]
 
 
@@ -180,16 +184,31 @@ def dropped_arguments(
     keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
 ) -> dict[str, Any] | None:
     """Return the arguments of DROP; None if no activity or child was dropped."""
-    seqs: dict[tuple[RunKey, bool], list[int]] = defaultdict(list)
+    seqs: dict[tuple[RunKey, bool, str], list[int]] = defaultdict(list)
     for key, workflow_task in zip(keys, workflow_tasks, strict=True):
         for event in workflow_task.events:
-            if event.kind is Kind.DROPPED:
-                seqs[own_run(key, 0), bool(event.data.get("unlessStarted"))].append(event.seq)
+            if event.kind is Kind.DROPPED and event.data.get("waits") != "child":
+                why = STOPPED if event.data.get("waits") else GIVEN_UP
+                seqs[own_run(key, 0), bool(event.data.get("unlessStarted")), why].append(event.seq)
         if workflow_task.dropped:
-            seqs[own_run(key, 0), False] += workflow_task.dropped
+            seqs[own_run(key, 0), False, GIVEN_UP] += workflow_task.dropped
     if not seqs:
         return None
-    return key_arguments([key for key, _ in seqs]) | {
-        "not_begun": [not_begun for _, not_begun in seqs],
+    return key_arguments([key for key, _, _ in seqs]) | {
+        "not_begun": [not_begun for _, not_begun, _ in seqs],
+        "whys": [why for _, _, why in seqs],
         "seqs": [array(numbers) for numbers in seqs.values()],
     }
+
+
+def stopped_arguments(
+    keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]
+) -> dict[str, Any] | None:
+    """Return the arguments of STOP_CHILDREN; None if no workflow waits for the end of a cancelled child."""
+    children = [
+        own_run(key, event.seq)
+        for key, workflow_task in zip(keys, workflow_tasks, strict=True)
+        for event in workflow_task.events
+        if event.kind is Kind.DROPPED and event.data.get("waits") == "child"
+    ]
+    return key_arguments(children) if children else None

@@ -133,7 +133,10 @@ WITH troubled AS MATERIALIZED (
     ) r
 )
 SELECT r.n, r.total, r.job_id, r.scheduled_at, r.task_kind, r.status, r.reason, r.attempt, r.is_stuck, r.created_at,
-       r.unserved_pool, r.tier, coalesce(r.own -> 'task' -> r.task_kind ->> 'name', r.task_kind) AS name,
+       r.unserved_pool, r.tier, coalesce(r.own #>> '{{task,workflow,start,workflow}}',
+           r.own -> 'task' -> r.task_kind ->> 'name', r.task_kind) AS name,
+       (r.own #>> '{{task,activity,heartbeatAt}}')::timestamptz AS heartbeat_at,
+       r.own #> '{{task,activity,details}}' AS heartbeat_details,
        nullif((r.own #>> '{{retryPolicy,maxAttempts}}')::int, {UNLIMITED_ATTEMPTS}) AS max_attempts,
        coalesce(last.attempt, 0) AS failures,
        CASE WHEN r.reason = 'handed_over' THEN r.error ELSE last.error END AS error,

@@ -206,7 +206,7 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
             page = pages[n - 1]
             page.first, page.has_more = page.first or number, has_more
             page.history.append(Event(kind=Kind(kind), at=at, data=from_text(data)))
-    for n, kind, item, at, data, retry_policy, *run in await (
+    for n, kind, item, at, data, retry_policy, cause, *run in await (
         await conn.execute(days.bind(sql.INBOX), arguments)
     ).fetchall():
         page = pages[n - 1]
@@ -214,6 +214,7 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
             page.hold = kind
         if kind != "pause":
             fields = {"seq": int(item), **outcome_of(*run)} if run[0] is not None else from_text(data or {})
+            fields |= cause or {}
             if retry_policy is not None and not is_unrepeatable(retry_policy):
                 fields["repeatable"] = True  # for a repair of a later run, which has only the history
             events = page.queries if kind == Kind.QUERY else page.inbox

@@ -444,7 +444,11 @@ def test_write_needs_the_token_and_the_attempt_of_the_lease(
 def test_details_of_a_lost_lease_are_not_stored(call: Call, table: Table, database_url: str) -> None:
     held, lost = (claim_one(call, table).lease for _ in range(2))
     table.conn.execute("""UPDATE runs SET own = '{"task": {"activity": {}}}'""")
-    as_worker(database_url, leases.note_details, [(held, 1), (replace(lost, token=uuid4()), 2)])
+    as_worker(
+        database_url,
+        leases.note_details,
+        [(held, {"details": 1}), (replace(lost, token=uuid4()), {"details": 2})],
+    )
     assert [table.read(lease.key, "own #> '{task,activity,details}'") for lease in (held, lost)] == [1, None]
 
 

@@ -20,6 +20,7 @@ TABLES = (
     "triggers",
     "runs",
     "workflow_jobs",
+    "workflows",
     "checks",
     "upstream_uses",
     "audit_events",

@@ -28,7 +28,7 @@ from tocsin.store.triggers import sql as triggers_sql
 DISTRIBUTED = {
     "jobs", "triggers", "runs", "attempts", "run_outputs", "gaps", "partitions", "idempotency_keys", "shard_moves",
     "run_logs", "dead_runs", "secrets", "secret_uses", "workflow_events", "workflow_inbox",
-    "workflow_jobs", "audit_events", "gate_queue", "permits", "checks", "breaches", "level_days",
+    "workflow_jobs", "workflows", "workflow_links", "audit_events", "gate_queue", "permits", "checks", "breaches", "level_days",
     "old_live_runs", "job_events", "last_outcomes", "old_failures", "delayed_tasks", "delayed_revocations",
     "notices", "notice_jobs", "notice_cursors", "takeovers", "backfills", "upstream_uses", "upstream_waits",
 }  # fmt: skip

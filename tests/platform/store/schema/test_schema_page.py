@@ -42,7 +42,7 @@ def test_arrows_of_the_diagram_follow_the_keys() -> None:
     branches = re.findall(
         r"(?m)^(.*)[┬├└]─► (\w+)", diagram.replace("└─► runs ──┬", "└─► runs\n" + " " * 28 + "┬")
     )
-    assert len(branches) == 11
+    assert len(branches) == 12
     for before, name in branches:
         key = {"partition_id", "job_id", *(["scheduled_at"] if len(before) > 20 else [])}
         assert key <= set(metadata.tables[name].c.keys()), name

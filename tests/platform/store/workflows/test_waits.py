@@ -52,12 +52,11 @@ def _problems(world: Workflows) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("few_jobs", [0, 2, 100], ids=["many jobs", "few jobs", "very few jobs"])
+@pytest.mark.parametrize("few_workflows", [0, 100], ids=["large team", "small team"])
 def test_runs_of_a_pool_without_workers_are_stuck(
-    world: Workflows, api: Api, settings: Settings, monkeypatch: pytest.MonkeyPatch, few_jobs: int
+    world: Workflows, api: Api, settings: Settings, monkeypatch: pytest.MonkeyPatch, few_workflows: int
 ) -> None:
-    monkeypatch.setattr(listing, "FEW_JOBS", few_jobs * 10)
-    monkeypatch.setattr(listing, "VERY_FEW_JOBS", few_jobs)
+    monkeypatch.setattr(listing, "FEW_WORKFLOWS", few_workflows)
     world.start("render", pool="gpu")
     world.request(world.start("order"), child(pool="gpu"), activity(), activity(pool="gpu"))
     world.request(world.start("parent"), child(pool="gpu"))

@@ -1,0 +1,68 @@
+"""Messages from one workflow to others, which built-in activities send in their threads."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection
+
+from tocsin.errors import ConflictError, NotFoundError
+from tocsin.ids import RunKey
+from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.workflows import links, lookup, messages
+from tocsin.workflows.activity_context import current
+from tocsin.workflows.codec import Values, each
+from tocsin.workflows.errors import PermanentError
+
+T = TypeVar("T")
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0  # seconds between two reads of a link
+
+
+@dataclass(frozen=True, slots=True)
+class TeamMessenger:
+    """Sender of signals and cancellations to workflows of the same team."""
+
+    shards: ShardMap
+    namespace: str
+    values: Values
+
+    def signal(self, workflow_id: str, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
+        """Send a signal. Raises PermanentError if the workflow is unknown or has ended."""
+        sealed = each({"args": args, "kwargs": kwargs}, self.values.seal)
+        self._at(
+            workflow_id, lambda conn, key: messages.signal(conn, key, name, sealed["args"], sealed["kwargs"])
+        )
+
+    def cancel(self, workflow_id: str, reason: str) -> None:
+        """Request cancellation of a workflow. Raises PermanentError like `signal`."""
+        self._at(workflow_id, lambda conn, key: messages.cancel(conn, key, reason))
+
+    def has_started(self, run_id: str) -> bool:
+        """Wait until a child has its ID; return False if it has ended without one."""
+        pause = _FIRST_PAUSE
+        try:
+            while (has_started := self._at(run_id, links.has_started, follows_links=False)) is None:
+                current("the start of a child").beat(None)  # raises after the attempt's end
+                time.sleep(pause)
+                pause = min(1.5 * pause, _LONGEST_PAUSE)
+        except PermanentError:  # a repair has reused the outcome of an earlier run
+            return False
+        return has_started
+
+    def _at(
+        self, workflow_id: str, work: Callable[[Connection, RunKey], T], *, follows_links: bool = True
+    ) -> T:
+        def resolve_and_work(conn: Connection, _: object) -> T:
+            return work(conn, lookup.run_of(conn, workflow_id, self.namespace, follows_links=follows_links))
+
+        try:
+            return transactions.at(
+                self.shards, lookup.partition_of(workflow_id, self.namespace), resolve_and_work
+            )
+        except lookup.LinkedError as link:
+            return self._at(str(link.workflow), work)
+        except (NotFoundError, ConflictError) as error:
+            raise PermanentError(str(error)) from error
