@@ -164,6 +164,7 @@ CREATE TABLE runs (
     suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
+-- Read by API processes of 0.4.0.
 CREATE INDEX runs_children ON runs (created_at, job_id, scheduled_at) WHERE task_kind = 'workflow' AND origin = 'workflow';
 -- For store/schema/kept_runs.py (LATE, _IN_RETENTION).
 CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) > '01:00:00'::interval;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -15,6 +16,17 @@ from tests.support.receiver import Receiver
 from tests.support.scrape import Samples, families, scrape
 
 PAGE = ROOT / "docs" / "operation/monitoring.md"
+FLOWS = """
+from tocsin import activity, workflow
+
+@activity
+def name() -> str:
+    return "world"
+
+@workflow
+async def greet() -> str:
+    return await name()
+"""
 
 
 class Watched:
@@ -122,7 +134,7 @@ def _listed() -> dict[str, set[str]]:
 
 
 @pytest.mark.slow
-def test_page_lists_all_served_metrics(watched: Watched, receiver: Receiver) -> None:
+def test_page_lists_all_served_metrics(watched: Watched, receiver: Receiver, tmp_path: Path) -> None:
     _work(watched.platform, receiver)
     receiver.release()
     # The first run keeps its permit while waiting for its next attempt, so the other run has to wait.
@@ -130,6 +142,12 @@ def test_page_lists_all_served_metrics(watched: Watched, receiver: Receiver) -> 
     job = watched.platform.create("limited", "http://127.0.0.1:9/", **limited)
     for _ in range(2):
         watched.platform.trigger(job)
+    (tmp_path / "flows.py").write_text(FLOWS)
+    address = f"127.0.0.1:{reserve_port()}"
+    watched.platform.worker(TOCSIN_WORKFLOWS="flows", PYTHONPATH=str(tmp_path), TOCSIN_METRICS=address)
+    watched.addresses.append(f"http://{address}")
+    run = watched.platform.client.post("/workflows", json={"workflow": "flows.greet"}).json()
+    assert watched.platform.wait_for_end(run["runId"])["status"] == "succeeded"
     listed = _listed()
     served_labels: dict[str, set[str]] = {}
 

@@ -237,6 +237,10 @@ def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incident
 def test_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0
+    by_id, by_number = (
+        incidents.platform.client.get(f"/workflows/starts_detached%2F{id_}") for id_ in ("cart", 1)
+    )
+    assert by_id.json()["runId"] == by_number.json()["runId"]
 
 
 @pytest.mark.slow

@@ -59,7 +59,8 @@ RECENTLY_QUEUED = f"""
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace, {POOL} AS pool
 FROM (
     SELECT * FROM live_runs WHERE partition_id = ANY(%(partitions)s) AND status = 'queued'
-      AND fired_at BETWEEN (SELECT clock_timestamp()) - %(oldest)s AND (SELECT clock_timestamp()) - %(age)s LIMIT %(limit)s
+      AND fired_at BETWEEN (SELECT clock_timestamp()) - %(oldest)s::interval AND (SELECT clock_timestamp()) - %(age)s::interval
+    LIMIT %(limit)s
 ) r, LATERAL (SELECT * FROM jobs j WHERE j.partition_id = r.partition_id AND j.job_id = r.job_id LIMIT 1) j
 """
 

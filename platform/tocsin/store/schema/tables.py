@@ -220,6 +220,7 @@ runs = Table(
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
     Index("runs_limited", "partition_id", "job_id", postgresql_where=text(f"limited AND {LIVE_SQL}")),
+    # Read by API processes of 0.4.0.
     Index("runs_children", "created_at", "job_id", "scheduled_at", postgresql_where=text(_CHILD)),
     # For counts by time. A BRIN index costs an insert next to nothing.
     Index(

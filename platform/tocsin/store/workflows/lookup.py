@@ -60,6 +60,13 @@ SELECT w.job_id, w.scheduled_at FROM (SELECT * FROM workflows WHERE {_OF_RUN}) p
       AND w.path = parent.path || '/' || %(name)s AND w.root_at <= parent.root_at OFFSET 0) w
 ORDER BY w.scheduled_at = %(numbered_at)s IS TRUE, w.root_at DESC, w.started_at DESC, w.scheduled_at DESC LIMIT 1
 """
+# Index: workflows_pkey. Cost: the earlier runs of the job.
+_BEFORE_RESET = f"""
+SELECT job_id, scheduled_at FROM workflows
+WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at < %(at)s
+  AND lineage = (SELECT nullif(lineage, lineage_of(job_id, scheduled_at)) FROM workflows WHERE {_OF_RUN})
+ORDER BY scheduled_at DESC LIMIT 1
+"""
 # Index: workflows_pkey. Cost: a look-up for each successor.
 _LAST_REPLACEMENT = """
 WITH RECURSIVE line (job_id, scheduled_at) AS (
@@ -132,7 +139,17 @@ def _child(conn: Connection, parent: RunKey, name: str) -> RunKey | None:
     is_number = name.isascii() and name.isdecimal() and len(name) <= _MAX_NUMBER_DIGITS
     numbered = own_run(parent, int(name)) if is_number else None
     arguments = run_arguments(parent) | {"name": name, "numbered_at": numbered and numbered.scheduled_at}
-    return _key(conn, _CHILD, arguments) or numbered
+    return _key(conn, _CHILD, arguments) or (numbered and _numbered_child(conn, parent, int(name)))
+
+
+def _numbered_child(conn: Connection, parent: RunKey, number: int) -> RunKey | None:
+    """Return the newest run of a child that has an ID as well. The parent may have started it before a reset."""
+    started_by: RunKey | None = parent
+    while started_by is not None:
+        if record_of(conn, child := own_run(started_by, number)):
+            return newest_successor(conn, child)
+        started_by = _key(conn, _BEFORE_RESET, run_arguments(started_by))
+    return None
 
 
 def _key(conn: Connection, statement: str, arguments: dict[str, Any]) -> RunKey | None:

@@ -27,7 +27,7 @@ TABLES = (
     "idempotency_keys",
 )
 _VARYING = """'{job_id,partition_id,created_at,updated_at,scheduled_at,fire_at,at,checked_to,check_at,event_id,request_id,
-    body,headers}'::text[]"""
+    body,headers,started_at,root_job,root_at,repair_job,repair_at,lineage}'::text[]"""
 
 
 def post(api: Api, path: str, body: Any, key: str | None = None) -> Any:

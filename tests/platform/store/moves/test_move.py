@@ -112,6 +112,13 @@ def fill(http: TestClient, db: psycopg.Connection[Any], count: int = 8) -> list[
         "INSERT INTO audit_events SELECT partition_id, job_id, now(), namespace, 'me', 'createJob', name, NULL, NULL, 'req'"
         " FROM jobs"
     )
+    db.execute(
+        "INSERT INTO workflows SELECT partition_id, job_id, now(), namespace, name, '', 'shop.pay', now(), job_id, now(),"
+        " job_id, now(), job_id, NULL, true FROM jobs"
+    )
+    db.execute(
+        "INSERT INTO workflow_links SELECT partition_id, job_id, job_id, now(), job_id, now() FROM jobs"
+    )
     db.execute("INSERT INTO workflow_jobs SELECT partition_id, job_id, 'job' FROM jobs")
     db.execute("INSERT INTO checks SELECT partition_id, job_id, 'start', 1, now(), now() FROM jobs")
     db.execute("INSERT INTO level_days SELECT partition_id, job_id, now(), 'start', 1, 1, 0 FROM jobs")

@@ -28,7 +28,9 @@ def test_every_index_is_named_by_a_statement() -> None:
     assert indexes - schema_page.index_users().keys() == {
         "gaps_created",
         "gate_queue_order",
+        "runs_children",
         "runs_upstream",
+        "workflow_jobs_newest",
     }  # for older releases
 
 
