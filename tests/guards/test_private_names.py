@@ -63,6 +63,7 @@ REPLACED = {
 }
 # Attributes and events that are meant to get a function, and the hash that `_GatheringFuture` inherits.
 HOOKS = {
+    "_send",
     "on_blocked",
     "on_unblocked",
     "nowfun",
