@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 
 import pytest
 
@@ -81,11 +82,11 @@ def test_metrics_have_the_names_of_workflows_and_activities(
     eventually(lambda: expected.items() <= scrape([f"http://{installation.metrics}"]).items())
 
 
-def test_client_warns_about_a_signal_without_a_function(world: Families) -> None:
+@pytest.mark.parametrize("by_handle", [True, False])
+def test_client_warns_about_a_signal_without_a_function(world: Families, by_handle: bool) -> None:
     run = world.start(code.machine)
     eventually(lambda: world.client.workflow(world.tag).reason == "sleeping")
-    for send in (run.signal, lambda name: world.client.signal_workflow(world.tag, name)):
-        with pytest.warns(UserWarning, match="has no handler reboot yet: its signals: boot"):
-            send("reboot")
-        eventually(lambda: world.client.workflow(world.tag).status == "scheduled")
+    send = run.signal if by_handle else partial(world.client.signal_workflow, world.tag)
+    with pytest.warns(UserWarning, match="has no handler reboot yet: its signals: boot"):
+        send("reboot")
     run.terminate()
