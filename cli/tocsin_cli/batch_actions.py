@@ -170,7 +170,7 @@ def _send_batches(
         response = client.post(f"/{kind}/batch", {"action": action, kind: batch, **fields})
         processed += response["done"]
         refused += response["refused"]
-        warn_about_runs(response)
+        warn_about_runs(response, is_of_runs=kind == "runs")
         progress.add(len(batch))
     for item in refused[:_MAX_NAMED_ITEMS]:
         note(f"{item['id'].removeprefix('name:')}: {item['detail']}; {item['fix']}")

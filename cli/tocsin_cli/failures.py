@@ -23,8 +23,7 @@ _COMMAND_FIXES: Mapping[str, str] = {
     "not_found": "check the name; `tocsin job list` lists the jobs, `tocsin run list JOB` the runs of a job, "
     "`tocsin workflow list` the workflows",
     "name_taken": "choose another name, or change the job with `tocsin job edit` or `tocsin apply`",
-    "run_exists": "find the run with `tocsin run list`, or retry it with `tocsin run retry`",
-    "run_final": "see its outcome with `tocsin run get`, or retry it with `tocsin run retry`",
+    "run_final": "see its outcome with `tocsin run get`",
     "run_not_final": "wait until it ends with `tocsin run watch`, or cancel it with `tocsin run cancel`",
     "stale_version": "read the job again with `tocsin job get`, and repeat the change",
     "shard_unavailable": "try again later; `tocsin cluster shard list` shows the unavailable shard",

@@ -30,6 +30,7 @@ tocsin job list --name 'nightly-*' --label team=billing
 tocsin job get nightly-close
 tocsin job get nightly-close -o yaml
 tocsin job run nightly-close --wait
+tocsin job run nightly-close --for yesterday --again
 tocsin job pause nightly-close --reason "database migration"
 tocsin job pause --label team=billing --expect 12
 tocsin job edit nightly-close --cron "0 3 * * *" --max-attempts 5

@@ -9,8 +9,10 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from tocsin.model.escapes import without_escapes
 from tocsin_cli.failures import note, usage
 from tocsin_cli.options import Format
+from tocsin_cli.views.tables import clean
 
 if TYPE_CHECKING:
     from tocsin.client.results import LogLine
@@ -48,7 +50,10 @@ def note_break(previous: LogLine | None, line: LogLine) -> None:
 def write(line: LogLine, *, timestamps: bool) -> None:
     """Print a line on the stream that the run wrote it to."""
     stream = sys.stderr if line.stream in ("stderr", "tocsin") else sys.stdout
-    print(f"{line.time or '-'} {line.text}" if timestamps else line.text, file=stream, flush=True)
+    text = line.text
+    if stream.isatty():  # a terminal would obey the escape sequences of a target
+        text = "\t".join(map(clean, without_escapes(text).removesuffix("\r").split("\t")))
+    print(f"{line.time or '-'} {text}" if timestamps else text, file=stream, flush=True)
 
 
 class Progress:
@@ -86,16 +91,17 @@ class Progress:
         self._has_bar = self._is_logged = self._is_line_open = False
 
 
-_RUN_WARNINGS = (
+# The command line finds the other warnings about a job in its file.
+_SERVER_WARNINGS = (
     "shifted_into_past", "shifted_day_repeats", "shifted_day_lost", "runs_continue", "runs_held",
-    "time_passed_in_pause", "upstream_missing", "excluded_time", "time_not_kept", "channel_in_use",
+    "time_passed_in_pause", "channel_in_use",
 )  # fmt: skip
 
 
-def warn_about_runs(response: Mapping[str, Any] | None) -> None:
-    """Print the warnings that only the server can find, because they depend on the runs of a job."""
-    for warning in (response or {}).get("warnings", ()):
-        if warning["code"] in _RUN_WARNINGS:
+def warn_about_runs(response: Mapping[str, Any] | None, *, is_of_runs: bool = False) -> None:
+    """Print the warnings that only the server can find. For a request about runs, these are all of them."""
+    for warning in (response or {}).get("warnings") or ():
+        if is_of_runs or warning["code"] in _SERVER_WARNINGS:
             print_warning(warning)
 
 

@@ -19,6 +19,7 @@ from tocsin_cli.client import LOST_SECONDS, Client, run_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
 from tocsin_cli.terminal import Progress
+from tocsin_cli.views.runs import awaits_repetition
 from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import span
 
@@ -104,7 +105,15 @@ def _unreported_failures(run: dict[str, Any], reported_attempt: int) -> list[dic
         }
         for attempt in run.get("attempts") or ()
         if reported_attempt < attempt["attempt"] < (run.get("attempt") or 0)
+        and not _is_before_repetition(attempt, run)
     ]
+
+
+def _is_before_repetition(attempt: dict[str, Any], run: dict[str, Any]) -> bool:
+    """Return whether an attempt ended before its run was started again. Times of the API sort as texts."""
+    return awaits_repetition(run) or bool(
+        run.get("redriven") and (attempt["finishedAt"] or "") < run["startedAt"]
+    )
 
 
 def _poll(client: Client, path: str, *, lost_for: float) -> dict[str, Any] | None:

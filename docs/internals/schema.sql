@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0061. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0062. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -43,6 +43,7 @@ CREATE TABLE jobs (
     -- Fields that the previous release does not know (`EXTRAS` in `model/job.py`), in a column that its edits leave
     -- unchanged. NULL: none.
     extras jsonb,
+    early_times timestamptz[],  -- coming times for which a run was requested
     PRIMARY KEY (partition_id, job_id)
 );
 -- For store/schema/old_rows.py (RULES).
@@ -100,10 +101,10 @@ CREATE TABLE triggers (
 -- _lock); store/edits/stopping.py (_WITHDRAW); store/jobs/listing.py (partial, by_names); store/jobs/records.py
 -- (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END);
 -- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
--- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/edits.py
--- (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN); store/workflows/messages.py (_IS_WAITING);
--- store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py (CONTINUE); store/workflows/waits.py
--- (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
+-- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/attempts.py
+-- (CLAIM); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN);
+-- store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py
+-- (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.
@@ -146,10 +147,11 @@ CREATE TABLE runs (
     has_own boolean,  -- whether this workflow has started such runs; NULL: not yet
     deaths smallint,  -- workers lost since the workflow's last completed task
     labels jsonb,  -- set by the workflow's code; its job has further ones
-    stands_for timestamptz,  -- Scheduled time of a repair, or of a backfill's run if it is older than the history.
-    repeats smallint,  -- how often a backfill repeated the run although it had succeeded
+    -- Scheduled time of a repair, or of a requested run if the time is older than the history.
+    stands_for timestamptz,
+    repeats smallint,  -- how often the run was repeated although it had succeeded
     upstreams jsonb,  -- runs that it waited for, with their outputs; see `store/dependencies`
-    -- Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
+    -- Task of the last attempt of a run with changes; NULL: the task of its job. JSON keeps the order of keys.
     changed_task json,
     traceback json,  -- of `error`: a text, or the envelope of a codec
     account jsonb,  -- waits and earlier executions, only appended to; see `model/account.py`
@@ -162,6 +164,8 @@ CREATE TABLE runs (
     is_pinned boolean,  -- a worker of that release has accepted the workflow; NULL: no
     start_key text,  -- hash of the request that has started this workflow; see `workflows/identity`
     suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
+    task_patches json,  -- which each attempt applies to the task of the job
+    deferred_ms smallint,  -- from the end of the call to `finished_at`, if the worker was busy
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- Read by API processes of 0.4.0.
@@ -174,9 +178,9 @@ CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) 
 -- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
 -- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
--- (RELEASE_OF_JOBS); store/runs/cancellation.py (release_next); store/runs/summary.py; store/runs/wait_causes.py
--- (earlier_runs); store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py
--- (FIRE_IDLE); store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
+-- (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py (earlier_runs);
+-- store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py (FIRE_IDLE);
+-- store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
 -- (_UNCOPIED).
@@ -210,6 +214,7 @@ CREATE TRIGGER copy_update AFTER UPDATE ON runs FOR EACH ROW WHEN (new.scheduled
 CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.own ? 'of' AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION own_run_ended();
 CREATE TRIGGER previous_release AFTER UPDATE ON runs FOR EACH ROW WHEN (new.suspension IS DISTINCT FROM CASE WHEN new.status = 'running' AND starts_with(new.lease_owner, 'callback:') THEN 'callback' WHEN new.reason = 'handed_over' AND new.finished_at IS NULL THEN CASE new.error WHEN 'its workflow is paused' THEN 'pause' WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' ELSE NULL END ELSE NULL END) EXECUTE FUNCTION suspension_from_previous_release();
 CREATE TRIGGER record_event AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN (new.status = 'skipped' AND (new.reason = 'upstream' OR new.reason = 'replaced' AND new.attempt = 1)) EXECUTE FUNCTION record_job_event('skip');
+CREATE TRIGGER record_output AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN ((new.task_kind = ANY (ARRAY['command', 'docker', 'kubernetes'])) AND new.status = 'succeeded' AND new.own IS NULL) EXECUTE FUNCTION record_output_event();
 CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
 CREATE TRIGGER workflow_restarted AFTER UPDATE OF task_kind, past_attempts, stands_for ON runs FOR EACH ROW WHEN (new.task_kind = 'workflow' AND (new.own IS NULL OR new.origin = 'workflow') AND (old.task_kind <> 'workflow' OR old.past_attempts IS DISTINCT FROM new.past_attempts OR old.stands_for IS DISTINCT FROM new.stands_for)) EXECUTE FUNCTION workflow_started();
 CREATE TRIGGER workflow_started AFTER INSERT ON runs FOR EACH ROW WHEN (new.task_kind = 'workflow' AND (new.own IS NULL OR new.origin = 'workflow')) EXECUTE FUNCTION workflow_started();
@@ -528,7 +533,7 @@ CREATE TABLE backfills (
     from_at timestamptz NOT NULL,
     to_at timestamptz NOT NULL,
     cursor timestamptz NOT NULL,  -- the last scheduled time that was examined
-    most integer NOT NULL,  -- concurrent runs
+    most integer NOT NULL,  -- concurrent runs; 0: the row only locates a manual stand-in
     total integer NOT NULL,
     succeeded integer NOT NULL DEFAULT 0,
     failed integer NOT NULL DEFAULT 0,
@@ -538,8 +543,8 @@ CREATE TABLE backfills (
     ended_at timestamptz,
     PRIMARY KEY (partition_id, backfill_id)
 );
--- For store/backfills/records.py (create); store/backfills/steps.py (OPEN, OTHERS_LIVE); store/concurrency/sql.py
--- (HELD); store/dependencies/sql.py (JOBS).
+-- For store/backfills/records.py (create); store/backfills/steps.py (OPEN); store/concurrency/sql.py (HELD);
+-- store/dependencies/sql.py (JOBS); store/edits/stopping.py (_PAUSE_BACKFILLS).
 CREATE INDEX backfills_open ON backfills (partition_id, backfill_id) WHERE ended_at IS NULL;
 -- For store/backfills/records.py (page).
 CREATE INDEX backfills_team ON backfills (namespace, backfill_id);
@@ -1076,6 +1081,19 @@ BEGIN
     END CASE;
     INSERT INTO job_events SELECT partition_id, job_id, key_at, event_source, namespace, written_at FROM jobs
     WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND extras ? 'notify' AND deleted_at IS NULL ON CONFLICT DO NOTHING;
+    RETURN NULL;
+END $function$;
+
+CREATE FUNCTION record_output_event()
+ RETURNS trigger
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    INSERT INTO job_events
+    SELECT partition_id, job_id, NEW.scheduled_at, 'output', namespace, NEW.finished_at FROM jobs
+    WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND extras #> '{notify,on}' ? 'output'
+      AND deleted_at IS NULL AND current_setting('tocsin.mover', true) IS DISTINCT FROM 'on'
+    ON CONFLICT DO NOTHING;
     RETURN NULL;
 END $function$;
 

@@ -141,7 +141,8 @@ async def run_with_input(page: Page) -> Response:
     if page.request.method == "POST":
         text = _text(fields)
         try:
-            body = {"task": await in_thread(changes_in, task, text) or None, "nominalTime": time or None}
+            patch, again = await in_thread(changes_in, task, text), bool(time) and "again" in fields
+            body = {"task": patch or None, "nominalTime": time or None, "again": again}
             run = await page.api.send(
                 "POST", f"/jobs/{job['jobId']}/runs", body, key=str(fields.get("key", ""))
             )
@@ -149,7 +150,14 @@ async def run_with_input(page: Page) -> Response:
         except RefusedError as error:
             problem = _problem(error)
     return await page.show(
-        "run_job.html", principal, 422 if problem else 200, job=job, text=text, time=time, problem=problem
+        "run_job.html",
+        principal,
+        422 if problem else 200,
+        job=job,
+        text=text,
+        time=time,
+        again="again" in fields,
+        problem=problem,
     )
 
 

@@ -30,12 +30,11 @@ from tocsin.schedules.values import instant_text
 from tocsin.schedules.zones import zone_named
 from tocsin.store import jobs
 from tocsin.store.backfills import records
-from tocsin.store.backfills.steps import runs_of
 from tocsin.store.dependencies import states
 from tocsin.store.jobs import Job, JobRef
-from tocsin.store.jobs.next_trigger import has_overlap_policy
 from tocsin.store.jobs.past_runs import typical_duration
 from tocsin.store.jobs.records import deleted_namesake
+from tocsin.store.run_sql.related_runs import runs_of
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.triggers.plans import previous_time
 from tocsin_api.http.bodies import ReasonBody
@@ -168,11 +167,8 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
             "#",
             "no_schedule",
             f"{job.name} has no schedule, so it has no times",
-            f"start a run: tocsin job run {job.name}",
+            f"run one day at a time: tocsin job run {job.name} --for DAY",
         )
-    if body.again is not Again.NONE and "workflow" in job.document["task"]:
-        fix = "leave out again, and use `tocsin workflow reset` for workflows that have ended"
-        raise invalid("#/again", "workflow", "a backfill cannot repeat a workflow, which has a history", fix)
     now = database_now(conn)
     begin, last = _range(schedule, body, now)
     times = model.times_in(schedule, begin - timedelta(microseconds=1), last, model.MAX_TIMES + 1)
@@ -370,7 +366,7 @@ def _estimate(count: int, concurrency: int, typical: timedelta | None, job: Job 
         return None
     document = parse_job(job.document)
     if document.concurrency.overlap is not Overlap.ALLOW:
-        concurrency = 1 if has_overlap_policy(document) else min(concurrency, document.concurrency.max)
+        concurrency = min(concurrency, document.concurrency.max)
     return round(ceil(count / concurrency) * (typical.total_seconds() + _STEP_SECONDS), 1)
 
 
@@ -405,8 +401,8 @@ OPERATIONS = (
     ),
     Operation(
         "resumeBackfill", "POST", "/backfills/{backfill_id}/resume", resume, "Resume a backfill", tag="backfills",
-        request=ReasonBody, response=BackfillOut, problems=("not_found", "backfill_final", *KEY_PROBLEMS),
-        idempotent=True,
+        request=ReasonBody, response=BackfillOut,
+        problems=("not_found", "backfill_final", "conflict", *KEY_PROBLEMS), idempotent=True,
     ),
     Operation(
         "cancelBackfill", "POST", "/backfills/{backfill_id}/cancel", cancel,

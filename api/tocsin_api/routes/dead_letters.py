@@ -16,7 +16,7 @@ from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.model.access import Scope
 from tocsin.model.duration import Document, Whole
-from tocsin.model.responses import Out
+from tocsin.model.responses import KEPT_TIME, Out
 from tocsin.model.status import Reason
 from tocsin.store.dead_letters import dead_messages, dead_runs
 from tocsin.store.dead_letters.dead_messages import DeadMessage
@@ -112,6 +112,7 @@ class DeadRunOut(Out):
     job_name: str
     owner: str
     nominal_time: datetime
+    kept_time: datetime | None = Field(None, description=KEPT_TIME)
     failed_at: datetime
     kind: str = Field(description="Kind of the task.")
     attempts: int
@@ -172,7 +173,7 @@ def runs(call: Call) -> ApiResponse:
 
 
 def _run_view(run: dead_runs.DeadRun) -> Json:
-    return serialize(DeadRunOut, run, **key_fields(run.key))
+    return serialize(DeadRunOut, run, kept_time=run.kept_time, **key_fields(run.key))
 
 
 def _filter(call: Call, filters: DeadRunQuery | DeadRunFilter) -> dead_runs.Filter:

@@ -25,6 +25,7 @@ from tocsin.model.upstream import Absence, UpstreamState
 from tocsin.store.cluster import maintenance_mode
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
+from tocsin.store.run_sql.held_runs import HELD_UNTIL
 from tocsin.store.runs import logs, wait_causes
 from tocsin.store.runs.reading import Run
 from tocsin.store.runs.wait_causes import Blocker, SharedLimit
@@ -233,7 +234,7 @@ def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
         ]
         yield Cause(
             code="upstream", detail=f"The run waits: {missing[state]}.", fix=_upstream_fix(call, state), since=since,
-            until=wait.give_up_at, blocked_by=blockers,
+            until=None if wait.give_up_at == HELD_UNTIL else wait.give_up_at, blocked_by=blockers,
         )  # fmt: skip
 
 

@@ -13,15 +13,14 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin import schedules
-from tocsin.errors import NotFoundError
 from tocsin.ids import format_job_id, parse_run_id
 from tocsin.model import explain as why
 from tocsin.model import time_facts
 from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.store.backfills.steps import runs_of
-from tocsin.store.jobs import Job, JobRef, records
+from tocsin.store.jobs import Job, records
+from tocsin.store.run_sql.related_runs import runs_of
 from tocsin.store.runs import wait_causes
 from tocsin.store.scheduled_times import occurrences
 from tocsin.store.shards.transactions import driver
@@ -72,7 +71,7 @@ def explain(call: Call) -> ApiResponse:
     ref = call.job
 
     def read(conn: Connection) -> tuple[Job, time_facts.Facts, str | None]:
-        job = _job(conn, ref)
+        job = records.get_or_deleted(conn, ref)
         at, skipped_wall, empty_day = requested_time(conn, job, query.at, "?at")
         # A name also means the deleted job that had it at that time, unless the present one has run the time.
         if ref.name and at < job.created_at and not runs_of(driver(conn), job.job_id, [at]):
@@ -86,16 +85,6 @@ def explain(call: Call) -> ApiResponse:
 
     job, facts, owner = call.transaction(ref.partition, read)
     return as_json(_view(job, facts, why.explain(_with_waits(call, facts, owner))))
-
-
-def _job(conn: Connection, ref: JobRef) -> Job:
-    """Return the job, or else the last deleted one of its name. Raises NotFoundError."""
-    try:
-        return records.get(conn, ref, deleted=True)
-    except NotFoundError:
-        if (deleted := records.deleted_namesake(conn, ref)) is None:
-            raise
-        return deleted
 
 
 def _with_waits(call: Call, facts: time_facts.Facts, owner: str | None) -> time_facts.Facts:
@@ -132,7 +121,7 @@ def _wait(cause: Cause) -> time_facts.Wait:
 def _view(job: Job, facts: time_facts.Facts, explanation: why.Explanation) -> Json:
     upcoming = None
     if facts.schedule is not None and not facts.paused and facts.deleted_at is None:
-        upcoming = schedules.next_after(facts.schedule, facts.now)
+        upcoming = job.first_unused(schedules.next_after(facts.schedule, facts.now))
     return serialize(
         ExplanationOut, explanation, job_id=format_job_id(job.job_id), job_name=job.name, time_zone=facts.zone.name,
         nominal_time=facts.at, steps=[serialize(StepOut, step) for step in explanation.steps], next_time=upcoming,

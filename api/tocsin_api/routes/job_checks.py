@@ -23,13 +23,13 @@ from tocsin import schedules
 from tocsin.clock import now
 from tocsin.errors import InvalidError, Problem
 from tocsin.ids import partition_of_name
+from tocsin.model.backfill import again_command
 from tocsin.model.job import NAME_PATTERN, After, JobDocument
 from tocsin.model.job_advice import job_warnings
 from tocsin.model.notice import NoticeTask
 from tocsin.model.references import missing_references
 from tocsin.model.secret_reference import references
-from tocsin.model.status import Overlap, RunOrigin
-from tocsin.model.time_variables import VARIABLE
+from tocsin.model.status import Overlap
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.exclusions import excluded_at
 from tocsin.schedules.values import duration_text, instant_text
@@ -38,8 +38,6 @@ from tocsin.store.dependencies.uses import check_circle
 from tocsin.store.jobs import Job, JobRef, listing, records
 from tocsin.store.jobs.past_runs import typical_duration
 from tocsin.store.notifications.channel_uses import notifying_jobs
-from tocsin.store.runs.manual import task_time
-from tocsin.store.runs.reading import Run
 from tocsin.store.schema.tables import jobs
 from tocsin.store.secrets.records import partition_of_secret, sealed
 from tocsin.store.shards.transactions import driver
@@ -199,8 +197,8 @@ def _changed_day(job: Job, changed: shifts.ChangedDay) -> Problem:
     else:
         code = "shifted_day_lost"
         detail = f"the run for {changed.day} was due at {before}, and is no longer made"
-        command = f"backfill start {job.name} --at {after}" if after else f"job run {job.name}"
-        fix = f"run it now if it is needed: tocsin {command}"
+        command = again_command(job.name, changed.after) if changed.after else f"tocsin job run {job.name}"
+        fix = f"run it now if it is needed: {command}"
     return Problem(pointer="#/schedule/except", code=code, detail=detail, fix=fix)
 
 
@@ -216,7 +214,7 @@ def _lost_shift(job: Job, conn: Connection, schedule: schedules.Schedule) -> lis
         pointer="#/schedule/except/shift",
         code="shifted_into_past",
         detail=f"the time {at} is moved to {moved_to}, which has passed without a run",
-        fix=f"run it now if it is needed: tocsin backfill start {job.name} --at {moved_to}",
+        fix=f"run it now if it is needed: {again_command(job.name, lost[1])}",
     )
     return [problem]
 
@@ -280,25 +278,6 @@ def excluded_now(conn: Connection, ref: JobRef, at: datetime) -> list[Problem]:
         code="excluded_time",
         detail=f"the schedule excludes this time: {excluded.reason}",
         fix="cancel the run unless it is meant to run anyway",
-    )
-    return [warning]
-
-
-def changed_time(conn: Connection, repeated: Run) -> list[Problem]:
-    """Return a warning for a retry with the present time, if the run had a chosen time or its task uses the time."""
-    row, time = repeated.row, task_time(repeated.row)
-    if row.origin != RunOrigin.SCHEDULE and abs(time - row.created_at) < timedelta(seconds=1):
-        of_job = jobs.c.partition_id == repeated.key.partition, jobs.c.job_id == repeated.key.job_id
-        task = str(conn.execute(select(jobs.c.definition["task"]).where(*of_job)).scalar())
-        if not VARIABLE.search(task) and not any(
-            name in task for name in ("TOCSIN_NOMINAL_TIME", "TOCSIN_NOMINAL_DATE")
-        ):
-            return []
-    warning = Problem(
-        pointer="#/keepTime",
-        code="time_not_kept",
-        detail=f"the new run has the present time as its scheduled time, not {instant_text(time)}",
-        fix="to repeat the work of that time, retry with --keep-time (`keepTime`), or use `tocsin failure retry`",
     )
     return [warning]
 

@@ -149,7 +149,7 @@ def job_view(job: Job) -> Json:
         "version": job.version,
         "createdAt": job.created_at,
         "updatedAt": job.updated_at,
-        "nextRunAt": job.next_run_at,
+        "nextRunAt": job.first_unused(job.next_run_at),
         "pauseReason": job.pause_reason,
     }
 

@@ -24,6 +24,7 @@ from tocsin.model.problems import parse_job
 from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, WorkflowPartOut
 from tocsin.model.status import RunOrigin, RunStatus
 from tocsin.store import jobs
+from tocsin.store.backfills import single_time
 from tocsin.store.dependencies import states
 from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import cancellation, manual, reading
@@ -39,8 +40,8 @@ from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import BodyTime, CommaList, Query, QueryInstant, WaitQuery
 from tocsin_api.http.request import KEY_PROBLEMS, REPLAYED, Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, encode, invalid, serialize
-from tocsin_api.routes.job_checks import changed_time, check_features, check_secrets, check_task, excluded_now
-from tocsin_api.routes.requested_times import early_run, requested_time
+from tocsin_api.routes.job_checks import check_features, check_secrets, check_task, excluded_now
+from tocsin_api.routes.requested_times import changed_outcome, early_run, requested_time, retry_warnings
 
 _DAY = timedelta(days=1)
 
@@ -70,7 +71,7 @@ class SpanQuery(Query):
 
 KEEP_TIME = (
     "true: the task of a retry gets the scheduled time of the repeated run. false: it gets the present time, "
-    "which is the default, with a warning."
+    "which is the default, with a warning. Neither changes the outcome of that time; `again` of a manual run does."
 )
 
 
@@ -93,6 +94,7 @@ class RunBody(Document):
         description="Scheduled time of the run, or a date for the first one of that day; without an offset, in the "
         "job's time zone. Default: now.",
     )
+    again: Flag = Field(False, description="Run `nominalTime` even if it has run before.")
     task: dict[str, Any] | None = Field(
         None,
         description="Merge patch (RFC 7396) of the job's task, for this run only.",
@@ -143,9 +145,9 @@ def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
         if lateness > LATE.total_seconds():
             fields["delay"] = _delay(run)
     if started_at and finished_at:
-        duration = (finished_at - started_at).total_seconds()
-    if row.kept_time is not None:
-        fields["kept_time"] = row.kept_time
+        duration = (finished_at - started_at - timedelta(milliseconds=row.deferred_ms or 0)).total_seconds()
+    if kept_time := row.kept_time or row.stands_for:
+        fields["kept_time"] = kept_time
     if row.upstreams is not None:
         fields["upstreams"] = [
             {name: upstream[name] for name in ("job", "runId", "status")} for upstream in row.upstreams
@@ -229,18 +231,26 @@ async def start(call: Call) -> ApiResponse:
 def start_run(call: Call) -> ApiResponse:
     """Start a run of the job that the path names."""
     ref, time = call.job, call.body.nominal_time
+    if call.body.again and time is None:
+        raise invalid(
+            "#/again", "again_without_time", "there is no time to run again", "name a day or a time"
+        )
     change = _task_change(call, call.body.task, ref.partition)
 
     def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, ref)
         if live := workflow_id_locks.lock_id(conn, job.job_id):
             raise workflow_id_locks.id_taken(live)
-        scheduled_at = time and requested_time(conn, job, time, "#/nominalTime").at.astimezone(UTC)
-        key = manual.start(conn, ref, scheduled_at=scheduled_at, retention=call.retention, change=change)
-        warnings = excluded_now(conn, ref, key.scheduled_at)
-        return accepted(
-            conn, call, key, warnings + (early_run(conn, job, scheduled_at) if scheduled_at else [])
-        )
+        if time is None:
+            key = manual.start(conn, ref, change=change)
+            return accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
+        at, shards = requested_time(conn, job, time, "#/nominalTime").at.astimezone(UTC), call.settings.shards
+        key = single_time.start(conn, shards, ref, job, at, again=call.body.again, retention=call.retention)
+        warnings = excluded_now(conn, ref, at) + early_run(conn, job, at)
+        if change is not None:
+            manual.patch_task(conn, key, job.document, change)
+            warnings += changed_outcome(job, at)
+        return accepted(conn, call, key, warnings)
 
     return call.idempotent(ref.partition, work)
 
@@ -287,8 +297,8 @@ async def wait_after_change(
     return latest if latest.body else None
 
 
-def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> manual.ChangeTask | None:
-    """Return the function that applies a merge patch to the task of a new run; None without a patch."""
+def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> manual.TaskChange | None:
+    """Return the change of the task of a new run; None without a patch."""
     if patch is None:
         return None
     check_secrets(call, patch)
@@ -311,7 +321,7 @@ def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> ma
         task: dict[str, Any] = job.document()["task"]
         return task
 
-    return change
+    return manual.TaskChange(patch, change)
 
 
 def retry(call: Call) -> ApiResponse:
@@ -328,8 +338,8 @@ def retry(call: Call) -> ApiResponse:
         ) and live != key:  # `rerun` refuses a live run itself
             raise workflow_id_locks.id_taken(live)
         new = manual.rerun(conn, key, change, keeps_time=bool(keeps_time))
-        states.refresh(driver(conn), call.settings.shards, [new])
-        return accepted(conn, call, new, changed_time(conn, repeated) if keeps_time is None else ())
+        states.put_upstreams(driver(conn), call.settings.shards, [new])
+        return accepted(conn, call, new, retry_warnings(conn, repeated, keeps_time))
 
     return call.idempotent(key.partition, work)
 
@@ -370,12 +380,12 @@ async def read_run(call: Call, key: RunKey) -> ApiResponse:
 
 
 def history(call: Call) -> ApiResponse:
-    """GET /jobs/{jobId}/runs: latest scheduled time first; deleted jobs can be selected by ID."""
+    """GET /jobs/{jobId}/runs: latest scheduled time first; also of a deleted job."""
     query = call.query_as(RunQuery)
     ref = call.job
 
     def work(conn: Connection) -> ApiResponse:
-        job = jobs.get(conn, ref, deleted=True)
+        job = jobs.records.get_or_deleted(conn, ref)
         pager = Pager(call, job.job_id.hex)
         before = pager.position(datetime) or query.to
         run_filter = reading.RunFilter(
@@ -405,7 +415,7 @@ OPERATIONS = (
     Operation(
         "startRun", "POST", "/jobs/{job_id}/runs", start, "Start a manual run", tag="runs", status=202,
         request=RunBody, query=WaitQuery,
-        response=RunOut, problems=("not_found", "run_exists", "workflow_id_taken", *KEY_PROBLEMS),
+        response=RunOut, problems=("not_found", "run_exists", "run_not_final", "workflow_id_taken", *KEY_PROBLEMS),
         headers=("Location",), idempotent=True,
     ),
     Operation(

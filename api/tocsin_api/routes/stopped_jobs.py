@@ -9,6 +9,8 @@ from sqlalchemy import Connection
 
 from tocsin import schedules
 from tocsin.errors import Problem
+from tocsin.ids import format_backfill_id
+from tocsin.model.backfill import again_command
 from tocsin.schedules.values import instant_text
 from tocsin.store.edits import stopping
 from tocsin.store.jobs import Job, workflow_id_locks
@@ -21,7 +23,7 @@ CODES = ("runs_continue", "runs_held", "time_passed_in_pause")
 def pause_warnings(conn: Connection, job: Job) -> list[Problem]:
     """Return the live runs of a paused job, or the only time of another one if it has passed in a pause."""
     if job.document["paused"]:
-        return run_warnings(conn, [job.job_id])
+        return run_warnings(conn, [job.job_id]) + _backfill_warnings(conn, job)
     if job.next_run_at is not None or job.document.get("schedule") is None:
         return []
     schedule = schedules.parse(job.document["schedule"])
@@ -31,8 +33,20 @@ def pause_warnings(conn: Connection, job: Job) -> list[Problem]:
         return []
     at = instant_text(schedule.instant)
     detail = f"the only time of {job.name}, {at}, passed while it was paused, so it will not run"
-    fix = f"run it if it is needed: tocsin backfill start {job.name} --at {at}"
+    fix = f"run it if it is needed: {again_command(job.name, schedule.instant)}"
     return [Problem(pointer="#/schedule/at", code="time_passed_in_pause", detail=detail, fix=fix)]
+
+
+def _backfill_warnings(conn: Connection, job: Job) -> list[Problem]:
+    return [
+        Problem(
+            pointer="#/paused",
+            code="runs_held",
+            detail=f"backfill {backfill} of {job.name} is held until the job is resumed",
+            fix=f"to drop it: tocsin backfill cancel {backfill}",
+        )
+        for backfill in map(format_backfill_id, stopping.held_backfills(driver(conn), job.job_id))
+    ]
 
 
 def run_warnings(conn: Connection, job_ids: Sequence[UUID]) -> list[Problem]:
@@ -46,7 +60,7 @@ def run_warnings(conn: Connection, job_ids: Sequence[UUID]) -> list[Problem]:
             warnings.append(Problem(pointer="#", code="runs_continue", detail=detail, fix=fix))
         if held:
             detail = f"{_runs_of(held, name)} held until the job is resumed"
-            fix = f"to drop the runs that wait: tocsin run cancel --name {name} --status scheduled"
+            fix = f"to drop the held runs: tocsin run cancel --name {name} --cause job_paused"
             warnings.append(Problem(pointer="#/paused", code="runs_held", detail=detail, fix=fix))
     return warnings
 

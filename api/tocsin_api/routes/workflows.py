@@ -143,7 +143,7 @@ async def start(call: Call) -> ApiResponse:
         return started(run)
 
     def work(conn: Connection) -> ApiResponse:
-        key, running_function = starting.start(conn, document, namespace, id_policy, call.retention, delay)
+        key, running_function = starting.start(conn, document, namespace, id_policy, delay)
         is_new = running_function is None
         answer_id = _send_first_messages(conn, key, body, is_new)
         fields: dict[str, Any] = {} if answer_id is None else {"answer_id": answer_id}

@@ -113,7 +113,7 @@ def jobs_of(paths: list[str], modules: Sequence[str] = ()) -> list[JobFile]:
 
 
 def warn(client: Client, steps: list[Step], jobs: list[JobFile]) -> None:
-    """Print warnings about missing channels and upstream jobs, and about the schedules of new and changed jobs."""
+    """Print warnings about missing channels and upstream jobs, new and changed jobs, numbers, and pauses."""
     from tocsin_cli.applying import look_up
     from tocsin_cli.files.jobfile import warnings_of
     from tocsin_cli.files.plan import Action
@@ -123,12 +123,19 @@ def warn(client: Client, steps: list[Step], jobs: list[JobFile]) -> None:
     # Jobs that are about to be deleted are not looked up.
     on_server = look_up(client, [name for name in outside_names(jobs) if name not in changed])
     warnings = list(reference_warnings(jobs, on_server))
-    warnings += warnings_of([entry for entry in jobs if entry.name in changed], client.now)
+    warnings += warnings_of(
+        [entry for entry in jobs if entry.name in changed or entry.number_warnings], client.now
+    )
     for warning in warnings[:_MAX_WARNINGS]:
         note(str(warning))
     if len(warnings) > _MAX_WARNINGS:
         note(
             f"… and {counted(len(warnings) - _MAX_WARNINGS, 'more warning')}; `tocsin lint` shows all of them"
+        )
+    if paused := [step.name for step in steps if step.stays_paused]:
+        names = ", ".join(paused[:_MAX_WARNINGS]) + (", …" if len(paused) > _MAX_WARNINGS else "")
+        note(
+            f"still paused: {names}; to resume, write `paused: false` or run `tocsin job resume {paused[0]}`"
         )
 
 

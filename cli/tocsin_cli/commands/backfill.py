@@ -105,7 +105,14 @@ def _show_plan(backfill: dict[str, Any], *, dry_run: bool) -> None:
         share = (
             f"{len(lacking)} of the {'first ' if listed < backfill['total'] else ''}{counted(listed, 'time')}"
         )
-        note(f"warning: upstream runs are missing for {share} ({first}); backfill those jobs first")
+        fix = (
+            "backfill those jobs first"
+            if dry_run
+            else "backfill those jobs, then repeat this with --again all"
+        )
+        note(f"warning: upstream runs are missing for {share} ({first}); {fix}")
+    if backfill["again"] == "none" and backfill["outcomes"].keys() & {"failed", "cancelled"}:
+        note("failed and cancelled times are left out; add --again failed to run them")
     if dry_run:
         for time in backfill["times"]:
             columns = (time["localTime"], time["nominalTime"], time["status"] or "never ran")

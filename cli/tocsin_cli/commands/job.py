@@ -10,9 +10,10 @@ from tocsin.config.task_kinds import JOB_KINDS
 from tocsin_cli import batch_actions
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.commands.job_edit import create, edit, warn_about_beat
-from tocsin_cli.commands.run import LIVE_STATES, show_result
+from tocsin_cli.commands.run import LIVE_STATES, TaskChanges, show_result
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import naming_flags, note, usage
+from tocsin_cli.flags import task_patch
 from tocsin_cli.options import (
     DetailOutput,
     Format,
@@ -189,12 +190,21 @@ def run_job(
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
+    *,
+    again: Annotated[
+        bool, typer.Option("--again", help="Run the time of --for even if it has run before.")
+    ] = False,
+    changes: TaskChanges = None,
 ) -> int:
-    """Run a job immediately."""
+    """Run a job immediately, or do the work of a day or a time."""
+    if again and scheduled_time is None:
+        raise usage("--again needs --for", "name the day or time: --for yesterday --again")
+    fields = {"nominalTime": scheduled_time, "again": again or None, "task": changes and task_patch(changes)}
     with Client(server) as client, naming_flags({"#/nominalTime": "--for"}):
-        body = {} if scheduled_time is None else {"nominalTime": scheduled_time}
-        run = client.post(f"{job_path(job)}/runs", body)
-        warn_about_runs(run)
+        run = client.post(
+            f"{job_path(job)}/runs", {name: value for name, value in fields.items() if value is not None}
+        )
+        warn_about_runs(run, is_of_runs=True)
         return show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
 
 

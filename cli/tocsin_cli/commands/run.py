@@ -48,6 +48,15 @@ from tocsin_cli.views.times import Clock
 _EPOCH = "1970-01-01T00:00:00Z"
 LIVE_STATES = "scheduled,waiting,queued,running"
 app = command_group("List, watch, retry and cancel runs.")
+TaskChanges = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set",
+        metavar="FIELD=VALUE",
+        help="Change a field of the task for the new run only, such as http.json.amount=5; "
+        "null removes it. Repeatable.",
+    ),
+]
 
 
 @app.command("list")
@@ -263,15 +272,7 @@ def retry_runs(
             show_default=False,
         ),
     ] = None,
-    changes: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--set",
-            metavar="FIELD=VALUE",
-            help="Change a field of the task for the new run only, such as http.json.amount=5; "
-            "null removes it. Repeatable.",
-        ),
-    ] = None,
+    changes: TaskChanges = None,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
@@ -279,7 +280,7 @@ def retry_runs(
     """Retry ended runs, each as a new run.
 
     Options select failed runs, unless --status is given. A workflow starts over and repeats finished activities.
-    `tocsin failure retry` instead keeps the ID and the scheduled time of a run, and continues a workflow.
+    To repair a scheduled time, use `tocsin job run --for TIME --again` or `tocsin failure retry` instead.
     """
     body = {"task": task_patch(changes)} if changes else {}
     time_option = {} if keep_time is None else {"keepTime": keep_time}
@@ -291,7 +292,7 @@ def retry_runs(
             if not body and not confirm_retry(client, run, yes=yes):  # a workflow takes no changes
                 return ExitCode.NO
             new_run = client.post(path, body | time_option)
-            warn_about_runs(new_run)
+            warn_about_runs(new_run, is_of_runs=True)
             return show_result(client, new_run, wait=wait, timeout=timeout, output=output, time=time)
         if wait or body:
             option = "--wait" if wait else "--set"
@@ -323,7 +324,7 @@ def start_run_now(
     """Start a run that waits for its backoff or its upstream jobs."""
     with Client(server) as client:
         started = client.post(f"{run_path(client.run_id(run))}/start-now", {"reason": reason})
-        warn_about_runs(started)
+        warn_about_runs(started, is_of_runs=True)
         return show_result(client, started, wait=wait, timeout=timeout, output=output, time=time)
 
 

@@ -12,6 +12,7 @@ from tocsin.schedules.keys import as_mapping
 
 # A channel cannot have these, or would lose messages with values that are meant for jobs.
 _NOT_FOR_CHANNELS = ("schedule", *EXTRAS, "retryPolicy", "concurrency", "catchUp", "timeout", "paused")
+_NEED_SCHEDULE = ("serviceLevel", "after", "catchUp")
 
 
 def with_defaults(defaults: dict[str, Any], job: dict[str, Any]) -> dict[str, Any]:
@@ -26,6 +27,8 @@ def with_defaults(defaults: dict[str, Any], job: dict[str, Any]) -> dict[str, An
     under, over = _expanded(defaults, job), _expanded(job, defaults)
     if "schedule" not in job and isinstance(under.get("schedule"), dict) and not kinds_of(under["schedule"]):
         del under["schedule"]  # only options such as a time zone: the job has no schedule
+    if over.get("schedule", under.get("schedule")) is None:
+        under = {name: value for name, value in under.items() if field_of(name) not in _NEED_SCHEDULE}
     merged, limit = overlay(under, over, keeps_null=True), over.get("concurrency")
     if (
         isinstance(limit, dict)

@@ -280,7 +280,7 @@ def _jobs_of(
             for pointer, detail, fix in problems
         ]
         if job is not None and not problems and not document.faults:
-            yield replace(job, number_warnings=tuple(changed_numbers(document, defaults_document)))
+            yield replace(job, number_warnings=tuple(changed_numbers(document, defaults_document, value)))
 
 
 def _yaml_finding(name: str, fault: YamlError) -> Finding:

@@ -65,6 +65,7 @@ class Step:
     past_start: datetime | None = None  # of a new job, which catches up the times since then
     document: dict[str, Any] | None = None  # the complete desired job
     keeps_paused: bool = False
+    stays_paused: bool = False  # the job is paused, and its file does not mention that
     taken_from: str | None = None  # current set, if the job moves to another one
     drifted: bool = False  # changed on the server since the last apply
 
@@ -82,7 +83,10 @@ def plan_step(entry: JobFile, existing: Mapping[str, Any] | None, now: datetime)
     if not entry.says_paused:
         del document["paused"]
     step = plan_update(existing, document, now)
-    return replace(step, document=full_document, keeps_paused=not entry.says_paused)
+    stays_paused = bool(existing.get("paused")) and not entry.says_paused
+    return replace(
+        step, document=full_document, keeps_paused=not entry.says_paused, stays_paused=stays_paused
+    )
 
 
 def plan_update(existing: Mapping[str, Any], document: Mapping[str, Any], now: datetime) -> Step:

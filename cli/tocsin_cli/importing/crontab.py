@@ -9,9 +9,12 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Any
 
+from tocsin.errors import InvalidError
 from tocsin.model.command_task import USER_PATTERN
 from tocsin.model.environment import RESERVED, VARIABLE
-from tocsin.model.imported_entry import ImportedEntry
+from tocsin.model.imported_entry import ImportedEntry, Result
+from tocsin.model.job import JobDocument
+from tocsin.model.problems import parse_job
 from tocsin_cli.importing.conversion import MAX_TIMEOUT, EntryError, Options, converted, jitter_of, refused
 from tocsin_cli.importing.expressions import rewrite
 from tocsin_cli.importing.programs import program_of
@@ -52,7 +55,7 @@ class _Line:
 
 
 def from_crontab(path: str, text: str, options: Options) -> Iterator[ImportedEntry]:
-    """Yield one row for each line that is not empty, a comment or a variable."""
+    """Yield one row for each line that is not empty, a comment or a variable, and one for its channel."""
     lines = dict(_parse(text, options.user))
     wrong_numbers = [number for number, line in lines.items() if isinstance(line, EntryError)]
     file_notes = [f"{_NEVER_RAN}: see line {number}" for number in wrong_numbers[:1]]
@@ -69,7 +72,12 @@ def from_crontab(path: str, text: str, options: Options) -> Iterator[ImportedEnt
             yield refused(entry, f"{line}" + ". Debian's cron ignores a file with such a line" * is_cause)
         else:
             notes = list(file_notes)
-            yield converted(entry, _document(line, options, notes), notes, options)
+            document = _document(line, options, notes)
+            channel = _channel(line, document["task"]["command"]["script"], options, notes)
+            document |= {"notify": {"to": channel.name, "on": ["failure", "output"]}} if channel else {}
+            yield (row := converted(entry, document, notes, options))
+            if channel and row.job:
+                yield _channel_row(entry, channel)
 
 
 def _parse(text: str, user: str | None) -> Iterator[tuple[int, _Line | EntryError | None]]:
@@ -129,9 +137,6 @@ def _document(line: _Line, options: Options, notes: list[str]) -> dict[str, Any]
         )
     task = _task(line, notes)
     schedule = _schedule(line, options.zone, notes) if line.cron else None
-    recipients = line.variables.get("MAILTO")
-    if recipients and not _DISCARDED_OUTPUT.fullmatch(" ".join(_QUOTED.sub("''", task["script"]).split())):
-        notes.append(f"output is stored, not mailed to {recipients}: add notify")
     digest = hashlib.sha256(f"{line.user}\n{line.schedule}\n{line.command.rstrip()}".encode()).hexdigest()
     return {
         "name": f"{options.pool}.{program_of(task['script'])}-{digest[:6]}",
@@ -142,6 +147,30 @@ def _document(line: _Line, options: Options, notes: list[str]) -> dict[str, Any]
         "retryPolicy": {"maxAttempts": 1},
         "catchUp": "none",
     }
+
+
+def _channel(line: _Line, script: str, options: Options, notes: list[str]) -> JobDocument | None:
+    """Return the channel that mails the output of an entry to MAILTO, if cron would mail any."""
+    recipients = line.variables.get("MAILTO")
+    if not recipients or _DISCARDED_OUTPUT.fullmatch(" ".join(_QUOTED.sub("''", script).split())):
+        return None
+    addresses = sorted(set(recipients.replace(",", " ").split()))
+    digest = hashlib.sha256(" ".join(addresses).encode()).hexdigest()
+    try:
+        return parse_job(
+            {"name": f"{options.pool}.mail-{digest[:6]}", "task": {"notice": {"email": addresses}}}
+        )
+    except InvalidError:  # a local user
+        notes.append(
+            f"output is stored, not mailed to {recipients}: write e-mail addresses in MAILTO, and import again"
+        )
+        return None
+
+
+def _channel_row(entry: str, channel: JobDocument) -> ImportedEntry:
+    domains = ", ".join(channel.task.notice.domains if channel.task.notice else ())
+    detail = f"channel for MAILTO, which mails output and failures: TOCSIN_MAIL_DOMAINS must allow {domains}"
+    return ImportedEntry(entry=entry, result=Result.CHANGED, detail=detail, job=channel)
 
 
 def _schedule(line: _Line, host_zone: str, notes: list[str]) -> dict[str, Any]:

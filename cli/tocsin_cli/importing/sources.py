@@ -84,6 +84,7 @@ def import_files(scheduler: str, paths: Sequence[str], options: Options) -> list
     importer, endings = _IMPORTERS[scheduler]
     rows: list[ImportedEntry] = []
     row_paths: list[str] = []
+    channels: set[str] = set()
     for path in _files(paths, endings):
         try:
             # Drop-ins override the settings of a timer.
@@ -92,7 +93,12 @@ def import_files(scheduler: str, paths: Sequence[str], options: Options) -> list
         except EntryError as error:
             rows.append(refused(path, error))
         else:
-            rows += importer(path, text, options)
+            for row in importer(path, text, options):
+                if not (row.job and row.job.task.notice):
+                    rows.append(row)
+                elif row.job.name not in channels:  # entries share their channel
+                    channels.add(row.job.name)
+                    rows.append(row)
         row_paths += [path] * (len(rows) - len(row_paths))
     if not rows:
         names = ", ".join("stdin" if path == _STDIN else path for path in paths)

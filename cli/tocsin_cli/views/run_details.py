@@ -11,7 +11,7 @@ from tocsin_cli.views.details import Details, value_text
 from tocsin_cli.views.emit import Columns, Item, table_of
 from tocsin_cli.views.job_details import task_text
 from tocsin_cli.views.jobs import zone_name
-from tocsin_cli.views.runs import last_traceback, reason_of, status_of
+from tocsin_cli.views.runs import last_traceback, reason_of, scheduled_time, status_of
 from tocsin_cli.views.tables import shown_run_id
 from tocsin_cli.views.times import Clock, parse_instant, span
 
@@ -27,8 +27,7 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
         "Reason": reason_of(run) if run["status"] in ("failed", "cancelled", "skipped") else None,
         "Progress": None if run.get("progress") is None else f"{run['progress']}%",
         "Note": run.get("progressNote"),
-        "Scheduled": clock.show(run["nominalTime"], zone),
-        "Kept time": run.get("keptTime") and clock.show(run["keptTime"], zone),
+        "Scheduled": clock.show(scheduled_time(run), zone),
         "Started": clock.show(run.get("startedAt"), zone),
         "Start delay": None if run.get("latenessSec") is None else span(max(run["latenessSec"], 0)),
         "Finished": clock.show(run.get("finishedAt"), zone),

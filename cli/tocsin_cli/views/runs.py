@@ -34,7 +34,7 @@ def run_table(clock: Clock, zone: str | None, *, named: bool = False) -> Table:
     columns: Columns = {"RUN": "runId", "JOB": "jobName"} if named else {"RUN": "runId"}
     columns |= {
         "STATUS": status_of,
-        "SCHEDULED": clock.column("nominalTime", zone),
+        "SCHEDULED": lambda run: clock.show(scheduled_time(run), zone),
         "LATE": lambda run: _span(run.get("latenessSec")),
         "DURATION": lambda run: _span(run.get("durationSec")),
         "ATTEMPT": "attempt",
@@ -46,6 +46,11 @@ def run_table(clock: Clock, zone: str | None, *, named: bool = False) -> Table:
         "HTTP": "httpStatus",
     }
     return table_of(columns, wide=("STARTED", "FINISHED", "HTTP", *([] if named else ["JOB"])))
+
+
+def scheduled_time(run: Item) -> str | None:
+    """Return the scheduled time that the task of a run gets."""
+    return run.get("keptTime") or run.get("nominalTime")
 
 
 def status_of(run: Item) -> str:
@@ -103,7 +108,7 @@ def progress(run: Item, clock: Clock) -> str:
     elif run.get("reason") in {"sleeping", "paused"}:
         line = "paused" if run["reason"] == "paused" else "running"
         line += f"; next timer {clock.show(run['nextAttemptAt'])}" if run.get("nextAttemptAt") else ""
-    elif run["status"] == "scheduled" and run.get("attempt"):
+    elif run["status"] == "scheduled" and run.get("attempt") and not awaits_repetition(run):
         line = f"attempt {run['attempt']} failed: {last_failure(run)}"
         if run.get("nextAttemptAt"):
             line += f"; retry {clock.show(run['nextAttemptAt'])}"
@@ -117,6 +122,11 @@ def progress(run: Item, clock: Clock) -> str:
     elif run.get("durationSec") is not None:
         line += f" in {span(run['durationSec'])}"
     return clean(line)  # the target's message may contain terminal control characters
+
+
+def awaits_repetition(run: Item) -> bool:
+    """Return whether a run was started again, and all its attempts are from before that."""
+    return bool(run.get("redriven")) and not run.get("startedAt")
 
 
 def last_failure(run: Item) -> str:
@@ -137,9 +147,9 @@ def failed_run_table(clock: Clock) -> Table:
     """Return the table of unresolved failures."""
     columns: Columns = {
         "RUN": "runId", "JOB": "jobName", "FAILED": clock.column("failedAt"), "ATTEMPTS": "attempts",
-        "REASON": reason_of, "OWNER": "owner", "SCHEDULED": clock.column("nominalTime"),
+        "REASON": reason_of, "SCHEDULED": lambda run: clock.show(scheduled_time(run)), "OWNER": "owner",
     }  # fmt: skip
-    return table_of(columns, wide=("OWNER", "SCHEDULED"))
+    return table_of(columns, wide=("OWNER",))
 
 
 def message_table(clock: Clock) -> Table:

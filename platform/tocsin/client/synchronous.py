@@ -281,16 +281,24 @@ class Client:
 
     # Runs
 
-    def start_run(self, job: str, *, nominal_time: date | None = None) -> Run:
-        """Run a job now, independent of its schedule. A date as `nominal_time` means its first scheduled time."""
-        body = {} if nominal_time is None else {"nominalTime": wire.time_text(nominal_time)}
+    def start_run(self, job: str, *, nominal_time: date | None = None, again: bool = False) -> Run:
+        """Run a job now, independent of its schedule.
+
+        A date as `nominal_time` means its first scheduled time. With `again`, that time may have run before.
+        """
+        body = wire.run_body(nominal_time, again=again)
         return self._run(self._call("POST", f"{job_path(job)}/runs", body, wire.ARGUMENTS))
 
     def execute_job(
-        self, job: str, *, nominal_time: date | None = None, wait_timeout: WaitTimeout = None
+        self,
+        job: str,
+        *,
+        nominal_time: date | None = None,
+        again: bool = False,
+        wait_timeout: WaitTimeout = None,
     ) -> Run:
         """Run a job now, and return the run when it has ended. Raises StillRunningError after `wait_timeout`."""
-        body = {} if nominal_time is None else {"nominalTime": wire.time_text(nominal_time)}
+        body = wire.run_body(nominal_time, again=again)
         timeout, end = wire.deadline(wait_timeout)
         run = self._run(
             self._post_and_wait(f"{job_path(job)}/runs", body, wire.poll_seconds(end), wire.ARGUMENTS)

@@ -123,6 +123,12 @@ def _check_time(time: object) -> None:
         raise TypeError(f"{time!r} is not a time; pass a datetime with a time zone")
 
 
+def run_body(nominal_time: date | None, *, again: bool) -> dict[str, Any]:
+    """Return the request for a manual run, without the fields that an older server would refuse."""
+    fields = {"nominalTime": time_text(nominal_time), "again": again}
+    return {name: value for name, value in fields.items() if value}
+
+
 def time_range(start: date | None, end: date | None) -> dict[str, Any]:
     """Return a range of times in the form of query parameters."""
     return {"from": time_text(start), "to": time_text(end)}

@@ -65,7 +65,7 @@ class Span(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class Execution:
-    """Attempts that one start of a run led to. `by` is the origin of the run, `redrive` or `repair`."""
+    """Attempts that one start of a run led to. `by` is an origin, `redrive` or `repair`."""
 
     by: str
     due_at: datetime

@@ -1,23 +1,20 @@
-"""Backfills: which scheduled times of a past range run, and how many at a time. Pure.
-
-A time that never ran gets its run. A time whose run was skipped, or failed, gets new attempts of the same run, so
-that a target recognizes repeated work. A time that succeeded runs again only on request.
-"""
+"""Backfills: which scheduled times of a past range run, and how many at a time. Pure."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
-from enum import Enum, StrEnum
+from datetime import datetime
+from enum import StrEnum
 
 from tocsin import schedules
 from tocsin.model.status import RunStatus
+from tocsin.schedules.values import instant_text
 
 MAX_TIMES = 100_000  # scheduled times in one backfill
 FAILURES = 10  # failures in a row after which a backfill pauses itself
-_MICROSECOND = timedelta(microseconds=1)
+JOB_PAUSED = "the job was paused"  # reason of the pause that ends when the job is resumed
 
 
 class Again(StrEnum):
@@ -37,26 +34,21 @@ class BackfillState(StrEnum):
     CANCELLED = "cancelled"
 
 
-class Action(Enum):
-    """Treatment of one scheduled time."""
-
-    CREATE = "create"
-    REPEAT = "repeat"
-    LEAVE = "leave"
-
-
-def action_for(status: str | None, again: Again) -> Action:
-    """Decide about a time whose run has this status; None if it has no run."""
+def is_selected(status: str | None, again: Again) -> bool:
+    """Return whether a backfill runs a time whose run has this status; None if the time has no run."""
     match status:
-        case None | "unknown":  # older than the history
-            return Action.CREATE
-        case RunStatus.SKIPPED:
-            return Action.REPEAT
+        case None | "unknown" | RunStatus.SKIPPED:  # `unknown`: older than the history
+            return True
         case RunStatus.FAILED | RunStatus.CANCELLED:
-            return Action.LEAVE if again is Again.NONE else Action.REPEAT
+            return again is not Again.NONE
         case RunStatus.SUCCEEDED:
-            return Action.REPEAT if again is Again.ALL else Action.LEAVE
-    return Action.LEAVE  # the run is live, or the schedule excludes the time
+            return again is Again.ALL
+    return False  # the run is live, or the schedule excludes the time
+
+
+def again_command(job_name: str, at: datetime) -> str:
+    """Return the command that runs one time of a job, whether or not the time has run before."""
+    return f"tocsin job run {job_name} --for {instant_text(at)} --again"
 
 
 def times_in(schedule: schedules.Schedule, after: datetime, until: datetime, limit: int) -> list[datetime]:
@@ -93,7 +85,7 @@ def select(times: Sequence[datetime], statuses: Mapping[datetime, str], again: A
     return Selection(
         times=list(times),
         outcomes=Counter(statuses.get(at, "never") for at in times),
-        to_run=[at for at in times if action_for(statuses.get(at), again) is not Action.LEAVE],
+        to_run=[at for at in times if is_selected(statuses.get(at), again)],
     )
 
 

@@ -15,9 +15,11 @@ from typing import Literal
 
 from tocsin import schedules
 from tocsin.model.account import LATE, Execution, WaitCause
+from tocsin.model.backfill import again_command
 from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.status import (
     FINAL,
+    POSTPONED,
     CatchUp,
     GapReason,
     Overlap,
@@ -27,7 +29,7 @@ from tocsin.model.status import (
 )
 from tocsin.model.time_facts import Facts, GapFacts, RunFacts, wall
 from tocsin.schedules.local import resolve_wall
-from tocsin.schedules.values import duration_text, instant_text
+from tocsin.schedules.values import duration_text
 
 _SEARCH = timedelta(days=366 * 5)  # how far back the previous scheduled time is searched
 _MICROSECOND = timedelta(microseconds=1)
@@ -139,7 +141,7 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
         return _waiting(facts, run)
     fix: str | None = None
     code: Code
-    if run.status == RunStatus.SKIPPED or run.reason == Reason.REPLACED:
+    if run.status == RunStatus.SKIPPED or (run.reason == Reason.REPLACED and run.error != POSTPONED):
         earlier = [f"The run of {facts.text(other.scheduled_at)}" for other in run.blocking[:1]]
         never_ran = run.status == RunStatus.SKIPPED or run.error == MISSED_IN_OUTAGE
         error = run.error if never_ran else None
@@ -166,12 +168,7 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
 
 def _retry(facts: Facts, run: RunFacts) -> str | None:
     """Return the advice for a failed run, which may have left the list of failures."""
-    if run.repair_command:
-        command = run.repair_command
-    elif _is_named(facts) and not facts.is_workflow:
-        command = f"tocsin backfill start {facts.name} --at {instant_text(facts.at)} --again failed"
-    else:
-        command = f"tocsin run retry {run.run_id}"
+    command = run.repair_command or again_command(facts.name, facts.at)
     return None if facts.deleted_at else f"Correct the cause, then run it again: `{command}`."
 
 
@@ -181,6 +178,7 @@ _ENDS = {
     "cancelled": "was cancelled",
     "skipped": "was skipped",
 }
+_REQUESTERS = {"manual": "manual run"}
 _LATE_FIXES = {
     "late_node": "See `tocsin help TocsinSchedulesOverdue` if runs are often late.",
     "late_worker": "Start another worker, or see `tocsin help TocsinRunsStartLate`.",
@@ -257,7 +255,9 @@ def _execution_steps(run: RunFacts, execution: Execution) -> Iterator[Step]:
             text=f"first attempt started after {_rounded(execution.started_at - run.created_at)}",
         )
     elif execution.started_at is not None:
-        yield Step(at=execution.started_at, text=f"started again by a {execution.by}")
+        yield Step(
+            at=execution.started_at, text=f"started again by a {_REQUESTERS.get(execution.by, execution.by)}"
+        )
     if execution is not run.account.executions[-1]:
         yield Step(at=execution.finished_at, text=execution.status)
 
@@ -360,14 +360,8 @@ def _excluded(facts: Facts, schedule: schedules.Schedule | None, steps: tuple[St
 
 
 def _again(facts: Facts, at: datetime | None = None) -> str | None:
-    """Return the advice for a time that has not run. A backfill runs only times of the present schedule."""
-    if facts.deleted_at is not None:
-        return None
-    if at is None and not _is_named(facts):
-        return (
-            f"The present schedule does not have this time. Start a run now: `tocsin job run {facts.name}`."
-        )
-    return f"Run this time: `tocsin backfill start {facts.name} --at {instant_text(at or facts.at)}`."
+    """Return the advice for a time that has not run."""
+    return None if facts.deleted_at else f"Run this time: `{again_command(facts.name, at or facts.at)}`."
 
 
 def _paused(facts: Facts, steps: tuple[Step, ...]) -> Explanation:

@@ -12,11 +12,11 @@ from typing import Any
 
 from tocsin.errors import Problem
 from tocsin.model.job import CatchUpPolicy, Concurrency, RetryPolicy
-from tocsin.model.notice import EVENTS
+from tocsin.model.notice import EVENTS, OUTPUT_KINDS
 from tocsin.model.secret_reference import references, texts_with_braces
 from tocsin.model.task import HttpTask
 from tocsin.model.template import NAMES, variables
-from tocsin.model.time_variables import FIELDS, VARIABLE
+from tocsin.model.time_variables import ANY_NAME, FIELDS, VARIABLE
 from tocsin.model.workflow_limits import DEFAULTS, has_attempts, unused_values
 
 CODES = ("no_effect", "not_replaced", "drops_runs")
@@ -48,7 +48,7 @@ def job_warnings(job: Job) -> list[Problem]:
     """Return the warnings about a canonical job document."""
     ((kind, task),) = job["task"].items()
     warnings = chain(
-        _concurrency(job, kind), _catch_up(job), _retries(job, kind, task), _events(job), _zone(job, task),
+        _concurrency(job, kind), _catch_up(job), _retries(job, kind, task), _events(job, kind), _zone(job, task),
         _TASK_CHECKS[kind](job, task) if kind in _TASK_CHECKS else (), _variables(job, kind, task),
     )  # fmt: skip
     return list(islice(warnings, _MAX_WARNINGS))
@@ -110,12 +110,14 @@ def _retries(job: Job, kind: str, task: Job) -> Iterator[Problem]:
                 )
 
 
-def _events(job: Job) -> Iterator[Problem]:
+def _events(job: Job, kind: str) -> Iterator[Problem]:
     events = set((job.get("notify") or {}).get("on", EVENTS))
     if events <= {"recovery"}:
         yield _no_effect("notify", "without an event that begins a problem", "add failure to `on`")
     elif "breach" in events and not events >= set(EVENTS) and not job.get("serviceLevel"):
         yield _no_effect("notify/on", "for `breach` without a service level", "add serviceLevel")
+    if "output" in events and kind not in OUTPUT_KINDS:
+        yield _no_effect("notify/on", f"for `output` of a task of the kind {kind}", "remove `output`")
 
 
 def _zone(job: Job, task: Job) -> Iterator[Problem]:
@@ -195,10 +197,13 @@ def _variables(job: Job, kind: str, task: Job) -> Iterator[Problem]:
     for field, value in task.items():
         for text in () if field in _VALIDATED.get(kind, ()) else texts_with_braces(value):
             for name, start, end in variables(text):
-                if name.lower().replace("_", "") not in _LOWER_NAMES and not name.startswith("upstream."):
+                is_name = name.lower().replace("_", "") in _LOWER_NAMES or name.startswith("upstream.")
+                if not (is_name or ANY_NAME.search(name)):
                     continue
                 if field not in fields:
                     fix = f"move it to {' or '.join(fields)}" if fields else "write the value itself"
+                elif not is_name:
+                    fix = "variables have no expressions or filters: use {{ previousDate }}, or compute in the task"
                 elif not VARIABLE.fullmatch(text, start, end):
                     fix = "use a variable of the scheduled time, such as {{ nominalDate }}; others are only for http"
                 elif name.startswith("previous") and not repeats:

@@ -22,8 +22,9 @@ from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
 from tocsin.model.template import map_texts, variables
 from tocsin.schedules.zones import zone_named
 
-Event = Literal["failure", "recovery", "breach", "missed", "pause"]
+Event = Literal["failure", "recovery", "breach", "missed", "pause", "output"]
 EVENTS: tuple[Event, ...] = ("failure", "recovery", "breach", "missed")  # default
+OUTPUT_KINDS = ("command", "docker", "kubernetes")  # as in the trigger `record_output`
 NAMES = ("key", "action", "event", "cause", "count", "jobs", "text", "title", "error", "scheduledAt", "url")
 _ADDRESS = re.compile(
     r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@([A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?(?:\.[A-Za-z0-9-]+)*)"
@@ -170,9 +171,10 @@ class Notify(Document):
     )
     on: tuple[Event, ...] = Field(
         EVENTS,
-        max_length=5,
+        max_length=6,
         description="`failure`: a run failed permanently, or was skipped for an upstream job; `recovery`: the end of "
-        "a problem; `breach`: a missed service level; `missed`: times that did not run; `pause`: the job was paused.",
+        "a problem; `breach`: a missed service level; `missed`: runs were dropped, or have no worker; `pause`: the "
+        "job was paused; `output`: a command or container has succeeded and printed something.",
     )
 
     @model_validator(mode="before")

@@ -10,6 +10,7 @@ from typing import Any
 from uuid import UUID
 
 from tocsin.ids import format_job_id, run_id
+from tocsin.model.escapes import without_escapes
 from tocsin.model.notice import NAMES
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.template import fill, map_texts
@@ -18,6 +19,7 @@ MAX_NAMES = 20  # jobs named in a message
 MAX_TEXT_BYTES = 1024  # PagerDuty's limit for a summary
 MAX_TITLE_BYTES = 130
 MAX_ERROR_BYTES = 300
+MAX_OUTPUT_BYTES = 2500
 MAX_DIGEST_CHARS = 4000  # Slack splits longer messages
 _DOLLARS = re.compile(r"(?<!\$)(\$+)(\{secret:)")
 _TITLES = {
@@ -25,10 +27,15 @@ _TITLES = {
     "backfill": "Backfill failed",
     "upstream": "Skipped for an upstream job",
     "missed": "Scheduled time missed",
+    "queue_full": "Dropped from a full queue",
+    "overlap": "Skipped for a run that hangs",
+    "no_worker": "Waiting without a worker",
+    "output": "Output",
     "breach": "Service level missed",
     "pause": "Paused",
 }
-_KINDS_WITH_RUN = ("failure", "backfill", "upstream")
+_KINDS_WITH_RUN = ("failure", "backfill", "upstream", "queue_full", "overlap", "no_worker", "output")
+LOST_TIMES = ("missed", "upstream", "queue_full", "overlap")  # kinds of events whose runs are not made up for
 _CLOSE_REASONS = {
     "recovered": "recovered",
     "continued": "running again",
@@ -75,13 +82,16 @@ def message(notice: Notice, console: str = "") -> dict[str, Any]:
     if len(notice.close_reasons) > 1:
         reasons = (f"{_close_text(reason)} ({jobs:,})" for reason, jobs in notice.close_reasons.items())
         lines.append(f"Reasons: {', '.join(reasons)}")
-    if "continued" in notice.close_reasons and notice.kind in ("missed", "upstream"):
+    if "continued" in notice.close_reasons and notice.kind in LOST_TIMES:
         lines.append("Times that did not run need a backfill.")
     room = MAX_TEXT_BYTES - len("\n".join([*lines, "", url]).encode())
-    text = "\n".join(filter(None, [*lines, _extent(notice, room), url]))
+    text = _cut("\n".join(filter(None, [*lines, _extent(notice, room), url])), MAX_TEXT_BYTES)
+    if notice.kind == "output":
+        lines = [title, f"{notice.names[0]}{scheduled}:", _output_text(notice.error or "")]
+        text = "\n".join(filter(None, [*lines, _extent(notice, room), url]))
     return {
         "key": notice.key, "action": notice.action, "cause": notice.cause, "count": notice.count,
-        "jobs": list(notice.names), "title": title, "text": _cut(text, MAX_TEXT_BYTES), "error": error or None,
+        "jobs": list(notice.names), "title": title, "text": text, "error": error or None,
         "scheduledAt": scheduled_at and scheduled_at.isoformat().replace("+00:00", "Z"), "url": url or None,
         "closeReasons": dict(notice.close_reasons),
     }  # fmt: skip
@@ -97,7 +107,7 @@ def _title(notice: Notice) -> str:
     else:
         (reason,) = notice.close_reasons
         state = "Recovered" if reason == "recovered" else f"Closed, {_close_text(reason)}"
-    return f"{state}: {subject} ({notice.cause})"
+    return f"{state}: {subject}" + ("" if notice.kind == "output" else f" ({notice.cause})")
 
 
 def _close_text(reason: str) -> str:
@@ -118,7 +128,17 @@ def _extent(notice: Notice, room: int) -> str:
 
 def _line(text: str, max_bytes: int) -> str:
     """Return a user's text as one line without control characters."""
-    return _cut(" ".join("".join(char if char.isprintable() else " " for char in text).split()), max_bytes)
+    return _cut(" ".join(_printable(text).split()), max_bytes)
+
+
+def _output_text(output: str) -> str:
+    return _cut(
+        "\n".join(_printable(line).rstrip() for line in output.splitlines()).strip("\n"), MAX_OUTPUT_BYTES
+    )
+
+
+def _printable(text: str) -> str:
+    return "".join(char if char.isprintable() else " " for char in without_escapes(text))
 
 
 def _cut(text: str, max_bytes: int) -> str:

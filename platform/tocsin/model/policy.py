@@ -264,6 +264,11 @@ class Limit:
     max_running: int
     queue_limit: int
 
+    @property
+    def queue_size(self) -> int:
+        """Number of runs that may wait, unless the policy is `skip`."""
+        return self.queue_limit if self.overlap is Overlap.QUEUE else 1
+
 
 def admit(
     limit: Limit, active: int, waiting: int, candidates: list[bool], *, is_overtaken: bool = False
@@ -278,7 +283,6 @@ def admit(
     if limit.overlap is Overlap.ALLOW:  # an edit has removed the policy
         return [Admission.QUEUED] * len(candidates)
     decisions = []
-    queue_size = limit.queue_limit if limit.overlap is Overlap.QUEUE else 1
     for number, waits in enumerate(candidates, start=1):
         behind = waiting > 0 and not waits
         if limit.overlap is Overlap.CANCEL_RUNNING and number < len(candidates):
@@ -292,7 +296,7 @@ def admit(
             decisions.append(Admission.WAITING)
         elif limit.overlap is Overlap.SKIP:
             decisions.append(Admission.OVERLAP)
-        elif waiting < queue_size:
+        elif waiting < limit.queue_size:
             waiting += 1
             decisions.append(Admission.WAITING)
         elif is_overtaken and limit.overlap is Overlap.CANCEL_RUNNING:
@@ -306,8 +310,8 @@ def admit(
     return decisions
 
 
-def admit_repairs(limit: Limit, active: int, count: int) -> list[Admission]:
-    """Decide for this number of repairs, which start if there is room and otherwise wait."""
+def admit_requested(limit: Limit, active: int, count: int) -> list[Admission]:
+    """Decide for this number of requested runs, which start if there is room and otherwise wait."""
     room = count if limit.overlap is Overlap.ALLOW else limit.max_running - active
     return [Admission.QUEUED if number < room else Admission.WAITING for number in range(count)]
 

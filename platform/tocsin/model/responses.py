@@ -14,6 +14,10 @@ _TRACEBACK = (
     "Only in GET /runs/{runId}, after an exception in a workflow or an activity: a text, or with a codec an object "
     "that holds the encrypted text."
 )
+KEPT_TIME = (
+    "Scheduled time that the task gets, if `nominalTime` is only the instant of the request: for a time older than "
+    "the history, a repeated workflow, and a retry with `keepTime`."
+)
 
 
 class Out(BaseModel):
@@ -119,9 +123,7 @@ class RunOut(Out):
     progress_note: str | None = Field(description="Progress note, as reported by the target.")
     redriven: bool = Field(description="Whether the run had failed permanently and was redriven.")
     rerun_of: str | None = Field(description="ID of the run that this one repeats.")
-    kept_time: datetime | None = Field(
-        None, description="Scheduled time of the repeated run, if the task gets it instead of `nominalTime`."
-    )
+    kept_time: datetime | None = Field(None, description=KEPT_TIME)
     attempts: list[AttemptOut]
     traceback: str | dict[str, str] | None = Field(None, description=_TRACEBACK)
     output: OutputOut | None = Field(None, description="Only in GET /runs/{runId}.")
@@ -130,13 +132,14 @@ class RunOut(Out):
     )
     task: dict[str, Any] | None = Field(
         None,
-        description="Only in GET /runs/{runId}: task of a run that was retried with changes.",
+        description="Only in GET /runs/{runId}: task of a run that was started with changes.",
     )
     step: WorkflowPartOut | None = Field(
         None, description="Only in GET /runs/{runId}, for a run that a workflow started."
     )
     warnings: list[ErrorOut] | None = Field(
         None,
-        description="Only for a run that was started at an excluded time or before its upstream jobs, "
-        "for a retry that gets another time, and for a start of a workflow with an option that has no effect.",
+        description="Only for a run that was started early, with changes for a time, at an excluded time or "
+        "before its upstream jobs, "
+        "for a retry that does not count for its time, and for a workflow with an option that has no effect.",
     )

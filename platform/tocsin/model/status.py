@@ -155,5 +155,6 @@ SERVER_FIELDS = frozenset(
 )
 
 
+POSTPONED = "the job was postponed"  # error of the run of a time that an edit of `at` has replaced
 # End of the error of a run whose Celery task or accepted HTTP call outlives its timeout or cancellation.
 NOT_STOPPED = "the work was not stopped and may still be running"

@@ -122,7 +122,7 @@ def _upstream_value(upstreams: Upstreams, job: str, field: str) -> str:
     if job not in upstreams:
         raise NoUpstreamError(
             f"the task uses upstream.{job}.{field}, but this run belongs to no period of {job}; "
-            "run a scheduled time with `tocsin backfill start JOB --at TIME`"
+            "run a scheduled time with `tocsin job run JOB --for TIME`"
         )
     if field == "output" and (reason := upstreams[job].get("noOutput")):
         raise NoUpstreamError(f"the task uses upstream.{job}.output, but {reason}")

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from tocsin import schedules
 from tocsin.ids import RunKey
+from tocsin.model.backfill import again_command
 from tocsin.schedules.values import instant_text
 
 MAX_OUTPUT = 4096  # bytes of an upstream output that are passed on
@@ -60,7 +61,7 @@ class UpstreamState:
     """Records of an upstream job in the period of a waiting run."""
 
     name: str
-    is_workflow: bool = False  # a backfill does not repeat its runs
+    is_workflow: bool = False  # a repair continues its failed runs
     absence: Absence | None = None
     in_progress: bool = False  # a time of the period is not fired yet, has a live run, or awaits a backfill
     unrecorded_at: datetime | None = None  # its last time, if there is neither a run nor a gap for it
@@ -96,14 +97,15 @@ class UpstreamState:
         first, last = self.failed or (self.unrecorded_at or self.missed_at,) * 2
         if first is None or last is None or self.absence not in (None, Absence.PAUSED):
             return f"Create the job {self.name} with a schedule, or remove it from `after`."
-        times = f"--from {instant_text(first)} --to" if first < last else "--at"
-        again = " --again failed" if self.failed and not self.is_workflow else ""
         resume = f" Resume it for later times: `tocsin job resume {self.name}`." if self.absence else ""
-        command = f"tocsin backfill start {self.name} {times} {instant_text(last)}{again}"
+        command = again_command(self.name, last)
+        if first < last:
+            times = f"--from {instant_text(first)} --to {instant_text(last)}"
+            command = f"tocsin backfill start {self.name} {times} --again failed"
         return f"Run what is missing: `{command}`.{resume}"
 
-    def document(self, period: Period, *, any_outcome: bool) -> dict[str, Any]:
-        """Return the form that a run stores. Without an output it has the period, which a redrive reads again."""
+    def document(self, *, any_outcome: bool) -> dict[str, Any]:
+        """Return the form that a run stores."""
         form: dict[str, Any] = {"job": self.name, "runId": self.run_id, "status": self.status}
         missing = self.missing(any_outcome=any_outcome)
         if missing is None and self.is_output_too_long:
@@ -111,10 +113,5 @@ class UpstreamState:
                 f"the output of {self.name} has more than {MAX_OUTPUT} bytes or is truncated; return a key"
             )
         if missing is not None:
-            return {
-                **form,
-                "noOutput": missing,
-                "period": [at.isoformat() for at in period],
-                "anyOutcome": any_outcome,
-            }
+            return {**form, "noOutput": missing}
         return form if self.output is None else {**form, "output": self.output}

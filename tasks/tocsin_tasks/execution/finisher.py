@@ -21,6 +21,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 
+from msgspec.structs import replace
+
 from tocsin import clock, crash_points
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
@@ -40,6 +42,7 @@ FINISH_BYTES = 4_194_304
 FINISH_SECONDS = 0.02  # minimum time between the starts of two statements
 DEFER_SECONDS = 2.0
 _BACKLOG_CHECK_SECONDS = 0.05
+_MAX_DEFERRED_MS = 2**15 - 1
 
 
 class Finisher:
@@ -74,7 +77,7 @@ class Finisher:
         """Pass on the results that have waited long enough, or all of them after the backlog."""
         limit = clock.monotonic() - DEFER_SECONDS if self._has_backlog() else inf
         while self._deferred and (self._deferred[0].ended_at or 0.0) <= limit:
-            self._ended.append(self._deferred.popleft())
+            self._ended.append(_with_deferral(self._deferred.popleft()))
             self._added.set()
         if self._deferred:
             asyncio.get_running_loop().call_later(_BACKLOG_CHECK_SECONDS, self._end_deferrals)
@@ -181,10 +184,20 @@ class Finisher:
 def _can_be_deferred(attempt: Attempt) -> bool:
     """Return whether the result is a small success for which no caller, workflow or other run waits."""
     claimed, result = attempt.claimed, attempt.result
+    # The margin covers the claim and the statement that stores the result.
+    is_stored_in_time = clock.monotonic() + 5 * DEFER_SECONDS < attempt.claimed_at + claimed.next_run_in
     return (
         result is not None
         and result.ending is Ending.SUCCEEDED
         and (result.output is None or len(result.output.content) <= INLINE_OUTPUT)
         and not (claimed.lease.on_request or claimed.lease.of or claimed.lease.is_workflow)
-        and (claimed.skips_overlap or not claimed.blocks_others)
+        and (is_stored_in_time or not claimed.blocks_others)
     )
+
+
+def _with_deferral(attempt: Attempt) -> Attempt:
+    """Add to a result how long it was deferred, which does not count for the duration of the run."""
+    if (result := attempt.result) is not None and attempt.ended_at is not None:
+        milliseconds = round((clock.monotonic() - attempt.ended_at) * 1000)
+        attempt.result = replace(result, deferred_ms=min(milliseconds, _MAX_DEFERRED_MS))
+    return attempt

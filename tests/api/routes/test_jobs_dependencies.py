@@ -329,7 +329,7 @@ def test_backfills_and_retries_get_the_output_of_their_period(pipeline: Pipeline
     world.fire()
     retried, manual = world.finish_all(load)
     assert _body(retried.upstreams) == "first"
-    with pytest.raises(NoUpstreamError, match="tocsin backfill start JOB --at TIME"):
+    with pytest.raises(NoUpstreamError, match="tocsin job run JOB --for TIME"):
         _body(manual.upstreams)
 
 

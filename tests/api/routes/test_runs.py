@@ -44,7 +44,7 @@ def test_scheduled_time_has_one_run(api: Api) -> None:
     start(api, nominalTime=scheduled_at)
     counts = api.counts()
     problem(api.http.post("/jobs/name:nightly/runs", json={"nominalTime": scheduled_at}), 409, "run_exists")
-    for bad in ("1969-01-01T00:00:00Z", "9999-12-31T23:59:59Z", "2001-01-01T00:00:00Z"):
+    for bad in ("1969-01-01T00:00:00Z", "9999-12-31T23:59:59Z", (now() + timedelta(days=8)).isoformat()):
         answer = api.http.post("/jobs/name:nightly/runs", json={"nominalTime": bad})
         problem(answer, 422, "validation", "#/nominalTime")
     assert api.counts() == counts

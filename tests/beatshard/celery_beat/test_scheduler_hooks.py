@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -34,7 +33,7 @@ def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url
                 transactions.at(
                     parse_shards(database_url),
                     ref.partition,
-                    lambda conn, _, ref=ref: manual.start(conn, ref, retention=timedelta(days=1)),
+                    lambda conn, _, ref=ref: manual.start(conn, ref),
                 )
                 beat.wait_for_line("check-in hourly in_progress 1 Europe/Berlin")
                 assert beat.terminate() == 0

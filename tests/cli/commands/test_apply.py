@@ -285,3 +285,11 @@ def test_jobs_of_a_file_are_created_all_or_none(path: Path, known: ApiStub, cli:
     assert result.code == ExitCode.INVALID
     assert writes(known) == []
     assert "fresh was rejected; nothing was created" in result.err
+
+
+def test_unchanged_job_gets_a_warning_about_its_number(path: Path, api: ApiStub, cli: Cli) -> None:
+    document = parse_job({"name": "a", "task": {"workflow": {"name": "a.b", "args": [1.1]}}}).document()
+    api.answer("GET", "/jobs/name:a", 200, job() | document)
+    path.write_text("name: a\ntask: {workflow: {name: a.b, args: [1.10]}}")
+    errors = cli("apply", str(path), "--yes", api=api).err
+    assert ("1.10 becomes 1.1" in errors, "1 unchanged" in errors) == (True, True)

@@ -47,7 +47,10 @@ def test_backfill_from_its_plan_to_its_end(api: ApiStub, cli: Cli) -> None:
     api.answer("POST", f"/backfills/{id_}/cancel", 200, started | {"state": "cancelled"})
     span = ("backfill", "start", "nightly-close", "--from", "2026-03-20", "--to", "2026-03-22")
     dry = cli(*span, "--dry-run", api=api)
-    assert dry.err == "72 times: 5 never ran, 3 failed, 64 succeeded. To run: 5, about 4m.\n"
+    assert dry.err.splitlines() == [
+        "72 times: 5 never ran, 3 failed, 64 succeeded. To run: 5, about 4m.",
+        "failed and cancelled times are left out; add --again failed to run them",
+    ]
     assert dry.out == "2026-03-20T02:00:00+01:00  2026-03-20T01:00:00Z  never ran\n"
     assert cli(*span, "--again", "failed", api=api).out == f"{id_}\n"
     assert cli("backfill", "list", "nightly-close", "-o", "name", api=api).out == f"{id_}\n"

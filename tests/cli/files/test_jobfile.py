@@ -418,6 +418,26 @@ def test_changed_number_gets_a_warning(
     assert cli("lint", path, "--strict", "--allow", "number_changed").code == 0
 
 
+def test_number_of_a_replaced_default_gets_no_warning(tmp_path: Path, cli: Cli) -> None:
+    text = (
+        "defaults: {task: {workflow: {name: a.b, args: [1.10]}}}\n---\nname: a\ntask: {workflow: {args: []}}"
+    )
+    assert cli("lint", write(tmp_path, text), "--strict").code == 0
+
+
+def test_defaults_that_need_a_schedule_leave_out_a_manual_job(tmp_path: Path, cli: Cli) -> None:
+    defaults = "defaults: {serviceLevel: {succeedWithin: 1h}, catchUp: all, task: {celery: {name: a.b}}}"
+    path = write(tmp_path, f"{defaults}\n---\nname: a\n---\nname: b\nschedule: every 6h")
+    assert cli("lint", path, "--strict").code == 0
+    assert [entry.job.service_level is None for entry in load([path]).jobs] == [True, False]
+
+
+@pytest.mark.parametrize("text", ["{{ nominalDate - 1 }}", "{{ nominalDate | date }}"])
+def test_expression_with_a_variable_gets_a_warning(text: str, tmp_path: Path, cli: Cli) -> None:
+    path = write(tmp_path, f"name: a\ntask: {{docker: {{image: 'a:1', args: ['{text}', '{{{{ .ID }}}}']}}}}")
+    assert cli("lint", path).out.count("is not replaced here") == 1
+
+
 def test_job_create_warns_about_a_changed_number(tmp_path: Path, api: ApiStub, cli: Cli) -> None:
     api.answer("POST", "/jobs", 201, job())
     api.answer("GET", "/jobs/name:a", 200, job())

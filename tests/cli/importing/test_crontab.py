@@ -63,7 +63,22 @@ def test_mailto_is_noted_last_and_only_for_entries_with_output(run_import):
     mailed = ["a >/dev/null", "a 2>&1 >/dev/null", "a; b >/dev/null 2>&1", "date +%F >/dev/null 2>&1"]
     report = run_import(*USER, text="MAILTO=ops\n" + "".join(f"@daily {line}\n" for line in silent + mailed))
     assert report.results == ["imported"] * 3 + ["changed"] * 4
-    assert report.details[-1].endswith("percent sign; output is stored, not mailed to ops: add notify")
+    assert report.details[-1].endswith(
+        "percent sign; output is stored, not mailed to ops: write e-mail addresses in MAILTO, and import again"
+    )
+
+
+def test_addresses_in_mailto_become_one_channel_for_output_and_failures(run_import):
+    text = "MAILTO=ops@example.com, db@example.org\n@daily a\n@daily b\n@daily c >/dev/null 2>&1\n"
+    report = run_import(*USER, text=text)
+    (channel,) = [job for job in report.jobs if job.task.notice]
+    assert (channel.task.notice.email, channel.pool) == (("db@example.org", "ops@example.com"), "default")
+    notify = {
+        job.task.command.script[0]: job.document().get("notify") for job in report.jobs if job.task.command
+    }
+    mailed = {"to": [channel.name], "on": ["failure", "output"]}
+    assert notify == {"a": mailed, "b": mailed, "c": None}
+    assert report.details[1].endswith("TOCSIN_MAIL_DOMAINS must allow example.com, example.org")
 
 
 def test_command_in_the_user_column_is_noted(run_import):

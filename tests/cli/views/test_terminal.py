@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from datetime import datetime
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from tests.cli.samples import run
 from tocsin.ids import parse_run_id
 from tocsin.short_run_ids import short_run_id
 from tocsin_cli.options import TimeMode
+from tocsin_cli.terminal import write
 from tocsin_cli.views.runs import run_table
 from tocsin_cli.views.tables import width
 from tocsin_cli.views.times import Clock
@@ -74,3 +76,11 @@ def test_scheduled_runs_show_what_they_do(fields, status: str, reason: str) -> N
     table = run_table(Clock(mode=TimeMode.ISO, now=datetime.fromisoformat(FAILED["finishedAt"])), None)
     _, (row,) = table([run(status="scheduled", **fields)], False)
     assert (row[1], row[-1]) == (status, reason)
+
+
+@pytest.mark.parametrize(("is_terminal", "shown"), [(True, "red\tdone?"), (False, None)])
+def test_logs_reach_a_terminal_without_escape_sequences(is_terminal, shown, capsys, monkeypatch) -> None:
+    text = "\x1b]0;title\x07\x1b[2J\x1b[1;31mred\x1b(B\x1b[m\tdone\x07"
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
+    write(SimpleNamespace(stream="stdout", text=text), timestamps=False)
+    assert capsys.readouterr().out == f"{shown or text}\n"

@@ -19,7 +19,7 @@ serviceLevel.succeedWithinSec task.http.url task.workflow.name
 """.split()  # noqa: SIM905
 GENERATED_OPERATIONS = """
 createJob createJobs applyJobs updateJob deleteJob pauseJob resumeJob changeJobs cancelRun changeRuns startBackfill
-redriveDeadRuns discardDeadRuns resetWorkflow terminateWorkflow setMaintenance startRunNow
+redriveDeadRuns discardDeadRuns resetWorkflow terminateWorkflow setMaintenance startRun startRunNow
 """.split()  # noqa: SIM905
 
 WITHOUT_EFFECT = {
@@ -50,7 +50,7 @@ TESTED_ELSEWHERE = {
     ),
     "tests/platform/store/concurrency/test_permits.py": "concurrency.perMinute",
     "tests/e2e/test_polling.py": "retryPolicy.totalSec",
-    "tests/api/routes/test_runs.py": "startRun retryRun",
+    "tests/api/routes/test_runs.py": "retryRun",
     "tests/api/routes/test_backfills.py": "pauseBackfill resumeBackfill cancelBackfill",
     "tests/platform/store/group_commit/test_writes.py": "startWorkflows",
     "tests/platform/store/workflows/test_retries.py": "retryWorkflowActivities",

@@ -176,6 +176,9 @@ class Deployment:
             {"from": first.isoformat(), "to": (last or first).isoformat(), **fields},
         )
 
+    def run_for(self, name: str, at: datetime, **fields: Any) -> Any:
+        return self.on(name, "POST", "/runs", {"nominalTime": at.isoformat(), **fields})
+
     def run_id(self, name: str, at: datetime) -> str:
         statement = "SELECT job_id FROM jobs WHERE name = %s ORDER BY created_at DESC"
         return str(key_of(self.db.execute(statement, (name,)).fetchall()[0][0], at))

@@ -1,4 +1,4 @@
-"""Reference model of schedules, edits, `after`, overlap, limits, repairs, backfills, service levels, notices, `why`.
+"""Reference model of schedules, edits, `after`, overlap, limits, requested runs, service levels, notices, `why`.
 
 It imports nothing, and acts only when `settle` is called. Times are seconds from 1 March of a common year.
 """
@@ -8,6 +8,7 @@ HOUR, DAY, NEVER = 3600, 86400, 10**9
 WAIT, RETRY, RETENTION, QUEUE_LIMIT = 10 * HOUR, 2 * HOUR, 2 * DAY, 2
 LEVELS = {"start": 3 * HOUR, "succeed": 9 * HOUR}
 ENDED, ACTIVE = ("succeeded", "failed", "cancelled", "skipped"), ("queued", "running", "retry", "recalled")
+LOST_TIMES = ("missed", "upstream", "queue_full", "overlap")
 
 
 class Calendar:
@@ -32,14 +33,15 @@ class Execution:
     def __init__(self, begin):
         self.begin, self.state, self.reason, self.attempts, self.waits = begin, "due", None, 0, []
         self.sent = self.started = self.ended = self.held = NEVER
-        self.is_cancelled = self.is_dismissed = False
+        self.is_cancelled = self.is_dismissed = self.is_notified = False
 
 
 class Run:
     def __init__(self, job, at, now, *, fired):
         self.job, self.at, self.created, self.looked, self.fired = job, at, now, now, fired
-        self.all, self.inputs, self.is_backfill = [Execution(job.due(at) if fired else now)], {}, not fired
-        self.key, self.kind, self.pool, self.is_repair = at, job.kind, job.pool, False
+        self.all, self.inputs, self.is_backfill = [Execution(job.due(at) if fired else now)], {}, False
+        self.key, self.kind, self.pool, self.is_requested, self.continues = at, job.kind, job.pool, False, False
+        self.origin, self.wait_until = "schedule" if fired else "manual", now + WAIT
         self.counted, self.is_replaced, self.released = fired and job.overlap != "allow", False, None
         self.period = job.period(at)
         self.last.waits.append(("late_node", now))
@@ -48,16 +50,18 @@ class Run:
     state = property(lambda self: self.all[-1].state)
 
     def is_stoppable(self):  # by a pause or a deletion
-        return self.fired and len(self.all) == 1 and self.last.started == NEVER and self.state not in ENDED
+        is_automatic = self.origin == "backfill" or (self.fired and len(self.all) == 1)
+        return is_automatic and self.last.started == NEVER and self.state not in ENDED
 
     def turn(self):  # under a limit, a redriven workflow is a new request
-        is_new = self.kind == "workflow" and len(self.all) > 1 and not self.is_backfill
+        is_new = self.kind == "workflow" and len(self.all) > 1 and self.origin != "backfill"
         return self.last.begin if is_new else self.key, self.key
 
 
 class Job:
     def __init__(self, now, **fields):
         vars(self).update(fields, created=now, updated=now, cursor=now, paused=False, deleted=False, backfill_began=0)
+        self.holds_backfill = False
         self.runs, self.gaps, self.kept, self.verdicts, self.backfill, self.filling = {}, {}, {}, {}, [], None
         self.closed_before = {}  # calendars that excluded a time before an edit, while it waited for its jitter
 
@@ -82,6 +86,11 @@ class Job:
     def counted(self, *states):
         return [run for run in self.in_order() if run.counted and run.state in states]
 
+    def release_next(self, now):  # a requested run has the turn of its request
+        waiting = sorted(self.counted("overlap"), key=lambda run: run.request if run.is_requested else (run.key,))
+        for run in waiting[:1] if not self.counted(*ACTIVE) else ():
+            run.released = run.released or now
+
     def in_order(self):  # the run that continues a workflow has the time of its creation
         return sorted(self.runs.values(), key=lambda run: run.key)
 
@@ -89,7 +98,7 @@ class Job:
 class Model:
     def __init__(self, now):
         self.now, self.jobs, self.windows, self.calls, self.incidents = now, {}, [], [], {}
-        self.has_worker, self.halted, self.permit = True, False, None
+        self.has_worker, self.halted, self.permit, self.requests = True, False, None, (now, 0)
 
     def runs(self, *states):
         return [run for job in self.jobs.values() for _, run in sorted(job.runs.items()) if run.state in states]
@@ -121,12 +130,13 @@ class Model:
             if before[1] != (job.pool, job.kind) and run.state == "queued":
                 run.last.state, run.recalled = "recalled", self.now
             if before[0] != (job.overlap != "allow", job.is_limited):
-                run.counted = job.overlap != "allow" and (run.counted or not run.is_backfill)
+                run.counted = job.overlap != "allow"
                 if run.state in ("overlap", "permit"):
                     run.last.waits.append(("overlap" if run.state == "overlap" else "limit", self.now))
                     run.last.state, run.released = "due", None
-        for run in job.runs.values() if "after" in fields else ():
+        for run in job.runs.values() if fields.keys() & {"after", "paused"} else ():
             run.looked = self.now
+            run.wait_until = (NEVER if job.paused else self.now + WAIT) if "paused" in fields else run.wait_until
 
     def stop_or_resume(self, job):
         for run in filter(Run.is_stoppable, job.in_order()):
@@ -138,8 +148,8 @@ class Model:
                 run.last.waits.append(("paused", self.now))
                 run.last.state = "overlap" if run.counted else "due"
             run.released = None
-        for run in job.counted("overlap")[:1] if not job.counted(*ACTIVE) else ():
-            run.released = run.released or self.now
+        job.holds_backfill = job.paused
+        job.release_next(self.now)
 
     def hold(self, run):
         cause = {"queued": "late_worker", "permit": "limit", "overlap": "overlap"}.get(run.state, "late_node")
@@ -172,14 +182,23 @@ class Model:
     def halts(self, start, end):  # seconds of maintenance
         return sum(max(min(end, last) - max(start, first), 0) for first, last in self.windows)
 
-    def redrive(self, run):
-        run.all.append(Execution(self.now))
-        run.counted, run.is_replaced, run.is_repair = run.job.overlap != "allow", False, True
-        run.inputs = {name: old if old[0] else self.upstream(run, name) for name, old in run.inputs.items()}
-
-    def repair(self, run):
-        self.redrive(run)
-        run.key, self.permit = self.now, None if self.permit is run else self.permit  # a new run has no permit
+    def request(self, job, at, by):
+        """Run a time: the one operation behind `manual`, `backfill`, `redrive`, and the `repair` of a workflow."""
+        if (run := job.runs.get(at)) is None:
+            run = job.runs[at] = Run(job, at, self.now, fired=False)
+        else:
+            if by != "redrive" and run.kind == "workflow" and run.state != "skipped":  # a new run has no permit
+                run.key, run.origin, run.continues = self.now, by, by == "repair"
+                self.permit = None if self.permit is run else self.permit
+            run.all.append(Execution(self.now))
+        run.counted, run.is_replaced, run.is_requested = job.overlap != "allow", False, True
+        run.request = self.requests = self.now, self.requests[1] + 1
+        if by == "backfill":
+            run.origin, run.is_backfill = by, True
+        if by != "repair":
+            run.period = job.period(at)
+            run.inputs = {name: self.upstream(run, name) for name in job.after}
+        return run
 
     def cancel(self, run):
         run.last.is_cancelled, run.released = True, None
@@ -187,9 +206,8 @@ class Model:
             self.end(run, "cancelled", "cancelled")
 
     def end(self, run, state, reason=None):
-        was_active, run.last.state, run.last.reason, run.last.ended = run.state in ACTIVE, state, reason, self.now
-        for waiting in run.job.counted("overlap")[:1] if was_active and not run.job.counted(*ACTIVE) else ():
-            waiting.released = waiting.released or self.now
+        run.last.state, run.last.reason, run.last.ended = state, reason, self.now
+        run.job.release_next(self.now)
         if state == "failed":
             target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
             reason = f"{'raised' if run.kind == 'workflow' else reason} {target}"
@@ -208,7 +226,8 @@ class Model:
         named = [at for at in job.calendar.named if since < at <= until][-1:]
         until = max([until, *(moved for at in named if (moved := job.calendar.moved.get(at)) is not None)])
         needed = max(at for at in job.calendar.times if at <= until)
-        before = [other for at, other in sorted((job.kept | job.runs).items()) if at <= until]
+        before = [other for at, other in sorted((job.kept | job.runs).items()) if at <= until
+                  and (other.fired or other.is_backfill or at in job.calendar.times)]
         counted = [other for other in before if other.at > since] or before[-1:]
         last_at, ended = counted[-1].at if counted else -NEVER, max([since, *(other.last.ended for other in counted)])
         if job.deleted and (job.updated <= since or last_at <= since):
@@ -232,8 +251,8 @@ class Model:
         while self.work():
             self.node()
         for run in self.runs("skipped"):  # not those that a backfill has repeated before the notifier looked
-            if (run.last.reason, run.last.ended) == ("upstream", self.now):
-                self.report_end(run, "upstream")
+            if run.last.ended == self.now and (run.last.is_notified or run.last.reason == "upstream"):
+                self.report_end(run, run.last.reason)
         for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
             for at in {*job.gaps, *(at for at, run in job.runs.items() if run.fired)}:
                 due = [level for level, span in LEVELS.items() if at + span + job.jitter <= self.now]
@@ -247,7 +266,7 @@ class Model:
             return any(run.is_backfill and (run in self.failures() or run in repeats) for run in runs)
         is_over = any(run.at >= at and run.state == "succeeded" and run.last.ended >= since for run in runs)
         is_gone = at not in job.runs or job.runs[at].last.is_dismissed or job.runs[at].state == "cancelled"
-        return not (is_over or job.paused or job.deleted or (cause not in ("missed", "upstream") and is_gone))
+        return not (is_over or job.paused or job.deleted or (cause not in LOST_TIMES and is_gone))
 
     def node(self):
         before = None
@@ -263,7 +282,7 @@ class Model:
                     run.last.state, run.inputs = "due", inputs
                     if run.job.paused:
                         self.hold(run)
-                elif self.now >= run.created + WAIT:
+                elif self.now >= run.wait_until:
                     self.end(run, "skipped", "upstream")
                 run.looked = self.now
             for job in sorted(jobs, key=lambda job: job.backfill_began):
@@ -276,17 +295,10 @@ class Model:
     def step(self, job):  # of a backfill, which has one run at a time
         job.backfill = [] if job.deleted else job.backfill
         job.filling = None if job.filling and job.filling.state in ENDED else job.filling
-        while job.backfill and not job.filling:
+        while job.backfill and not job.filling and not job.holds_backfill:
             run = job.runs.get(at := job.backfill.pop(0))
-            if run is None and job.gap(at) != "excluded":
-                run = job.filling = job.runs[at] = Run(job, at, self.now, fired=False)
-            elif run and run.state in job.repeats:
-                run.all.append(Execution(self.now))
-                job.filling, run.is_backfill, run.counted, run.is_replaced = run, True, False, False
-                run.is_repair = True
-            if job.filling:
-                run.period = job.period(at)
-                run.inputs = {name: self.upstream(run, name) for name in job.after}
+            if run.state in job.repeats if run else job.gap(at) != "excluded":
+                job.filling = self.request(job, at, "backfill")
 
     def fire(self, job):
         """Fire the job's next time and its due runs; return whether there was anything."""
@@ -322,29 +334,33 @@ class Model:
 
     def send(self, run, state):
         run.last.state, run.last.sent = state, self.now if state == "queued" else NEVER
-        run.kind, run.pool = run.job.kind if run.kind == "http" or run.key == run.at else run.kind, run.job.pool
+        run.kind, run.pool = run.job.kind if run.kind == "http" or not run.continues else run.kind, run.job.pool
 
     def admit(self, job, arriving, fresh):
-        repairs, arriving = ([run for run in arriving if run.is_repair == is_repair] for is_repair in (True, False))
+        requested, arriving = ([run for run in arriving if run.is_requested == value] for value in (True, False))
         if job.overlap == "cancel_running" and arriving:
             for run in job.counted(*ACTIVE, "overlap") + arriving:
-                if run.at < arriving[-1].at and not run.is_repair:
+                if run.at < arriving[-1].at and not run.is_requested:
                     run.is_replaced = True
                     if run.state not in ("running", *ENDED):
                         self.end(run, "cancelled" if run.state in ACTIVE else "skipped", "replaced")
         for run in (run for run in arriving if run.state == "overlap" and not job.counted(*ACTIVE)):
             self.send(run, "queued")
-        waiting = [run for run in job.counted("overlap") if not run.is_repair]
+        waiting = [run for run in job.counted("overlap") if not run.is_requested]
         new, is_free = [run for run in arriving if run.state == "due"], not (job.counted(*ACTIVE) or waiting)
         room = is_free + max({"skip": 0, "queue": QUEUE_LIMIT}.get(job.overlap, 1) - len(waiting), 0)
         new = new[room:] + new[:room] if job.overlap == "queue" else new  # otherwise the oldest ones find no room
+        regular = [run for run in job.counted(*ACTIVE) if not run.is_requested]
+        is_behind_request = job.counted(*ACTIVE) and not regular
         for number, run in enumerate(new, start=min(room - len(new), 0)):
-            overlaps = any(other.last.started <= run.at + job.jitter for other in job.counted(*ACTIVE))
-            if number < 0 and (job.overlap != "skip" or overlaps or run not in fresh):
+            overlaps = any(other.last.started <= run.at + job.jitter for other in regular)
+            if number < 0 and not is_behind_request and (job.overlap != "skip" or overlaps or run not in fresh):
+                is_hanging = any(other.last.started < self.now - HOUR for other in regular)
+                run.last.is_notified = job.overlap == "queue" or (is_hanging and job.overlap != "cancel_running")
                 self.end(run, "skipped", {"skip": "overlap", "cancel_running": "replaced"}.get(job.overlap, "queue_full"))
             else:
                 self.send(run, "queued" if is_free and number == 0 else "overlap")
-        for run in sorted(repairs, key=lambda run: job.overlap != "cancel_running" and run.state != "overlap"):
+        for run in sorted(requested, key=lambda run: job.overlap != "cancel_running" and run.state != "overlap"):
             self.send(run, "overlap" if job.counted(*ACTIVE) else "queued")
 
     def work(self):

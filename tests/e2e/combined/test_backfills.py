@@ -19,7 +19,7 @@ def test_two_backfills_do_not_overlap_runs_of_a_job_that_forbids_it(tocsin: Depl
     for back in (1, 2):
         tocsin.backfill("sync", LAST - back * HOUR)
     tocsin.settle()
-    assert tocsin.statuses("sync") == ["running"]
+    assert tocsin.statuses("sync") == ["running", "waiting"]
     tocsin.behaviour["sync"] = "succeed"
     tocsin.settle()
     assert tocsin.statuses("sync") == ["succeeded"] * 2

@@ -33,7 +33,9 @@ def test_old_run_does_not_cover_times_without_a_record(tocsin: Deployment, when:
     tocsin.at(THREE + 2 * MINUTE)
     answer = tocsin.why("load", THREE)
     assert answer["answer"] == "The run waits: extract has not run for this period."
-    assert answer["fix"] == "Run what is missing: `tocsin backfill start extract --at 2027-03-01T03:00:00Z`."
+    assert (
+        answer["fix"] == "Run what is missing: `tocsin job run extract --for 2027-03-01T03:00:00Z --again`."
+    )
 
 
 def test_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:

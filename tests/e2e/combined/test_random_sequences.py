@@ -316,7 +316,7 @@ class Sequence(RuleBasedStateMachine):
         self._begin("cancel")
         run = (live := self._live_runs())[number % len(live)]
         run_id = self.tocsin.newest_run_id(run.job.name, time_of(run.at))
-        has_history = run.key != run.at or run.state not in ("upstream", "overlap", "permit", "held")
+        has_history = run.continues or run.state not in ("upstream", "overlap", "permit", "held")
         if run.kind == "workflow" and has_history:  # the simulated code reads no cancellation
             self.tocsin.request("POST", f"/workflows/{run_id}/terminate")
         elif in_batch:
@@ -366,10 +366,10 @@ class Sequence(RuleBasedStateMachine):
             if how != "redrive" and run.kind == job.kind == "workflow":
                 self._begin(how, self.model.now + 1)
                 self.tocsin.repair(job.name, time_of(run.at), how)
-                self.model.repair(run)
+                self.model.request(job, run.at, "repair")
             else:
                 self.tocsin.redrive(job.name, time_of(run.at))
-                self.model.redrive(run)
+                self.model.request(job, run.at, "redrive")
 
     @rule(name=names, count=st.integers(1, 4), behaviour=behaviours)
     def correct_and_backfill(self, name: str, count: int, behaviour: str) -> None:
@@ -382,12 +382,25 @@ class Sequence(RuleBasedStateMachine):
         job, now = self._job(name), self.model.now
         if job is None or job.backfill or job.filling or job.pending(now):
             return
-        again = "none" if job.kind == "workflow" else again  # a workflow is repaired, not repeated
         times = [at for at in job.calendar.times if now - 6 * SLOT < at <= now]
         if times := times[: max(len(times) - back, 1)][-count:]:
             self._begin("backfill")
             self.tocsin.backfill(name, time_of(times[0]), time_of(times[-1]), again=again, max=1)
             job.backfill, job.repeats, job.backfill_began = times, REPEATS[again], self.model.now
+            job.holds_backfill = False  # it was requested during the pause
+
+    @rule(name=names, back=st.integers(0, 3), behaviour=behaviours)
+    def run_a_time_again(self, name: str, back: int, behaviour: str) -> None:
+        job, now = self._job(name), self.model.now
+        if job is None or job.pending(now):
+            return
+        times = [at for at in job.calendar.times if now - 6 * SLOT < at <= now and job.gap(at) != "excluded"]
+        if times := [at for at in times if at not in job.runs or job.runs[at].state in ENDED]:
+            self._begin("run again")
+            at = times[max(len(times) - 1 - back, 0)]
+            job.behaviour = self.tocsin.behaviour[name] = behaviour
+            self.tocsin.run_for(name, time_of(at), again=True)
+            self.model.request(job, at, "manual")
 
     @precondition(lambda self: self.slot >= 8 * SLOT)
     @rule()

@@ -97,7 +97,9 @@ def test_backfill_runs_a_repair_that_release_0_2_0_has_skipped(tocsin: Deploymen
         "DELETE FROM triggers WHERE kind = 'run';"
         "UPDATE runs SET status = 'skipped', finished_at = now(), stands_for = NULL WHERE rerun_of IS NOT NULL"
     )
-    assert "`tocsin backfill start extract --at 2027-03-01T00:00:00Z`" in tocsin.why("extract", START)["fix"]
+    assert (
+        "`tocsin job run extract --for 2027-03-01T00:00:00Z --again`" in tocsin.why("extract", START)["fix"]
+    )
     tocsin.behaviour["extract"] = "succeed"
     tocsin.backfill("extract", START)
     tocsin.at(START + HOUR)
@@ -187,8 +189,9 @@ def test_why_proposes_no_refused_command_for_a_dismissed_failure(tocsin: Deploym
     tocsin.at(START)
     run = tocsin.run_id("extract", START)
     tocsin.request("POST", "/dead-letters/discard", {"runIds": [run]})
-    assert tocsin.why("extract", START)["fix"].endswith(" --at 2027-03-01T00:00:00Z --again failed`.")
+    command = "`tocsin job run extract --for 2027-03-01T00:00:00Z --again`"
+    assert command in tocsin.why("extract", START)["fix"]
     tocsin.on("extract", "PATCH", body={"schedule": {"cron": "0 5 * * *"}})
-    assert f"`tocsin run retry {run}`" in tocsin.why("extract", START)["fix"]
+    assert command in tocsin.why("extract", START)["fix"]
     tocsin.on("extract", "DELETE")
     assert tocsin.why("extract", START)["fix"] is None

@@ -180,7 +180,7 @@ def test_time_that_is_shifted_into_the_past_is_reported(tocsin: Deployment, is_n
     schedule = {"cron": "0 2 1 * *", "except": {"dates": ["2027-03-01"], "shift": "previous"}}
     job = tocsin.job("sync", schedule if is_new else "0 2 1 * *", serviceLevel=LEVEL)
     job = job if is_new else tocsin.on("sync", "PATCH", body={"schedule": schedule})
-    command = "tocsin backfill start sync --at 2027-02-28T02:00:00Z"
+    command = "tocsin job run sync --for 2027-02-28T02:00:00Z --again"
     assert [warning["fix"] for warning in job["warnings"]] == [f"run it now if it is needed: {command}"]
     tocsin.at(TWO)
     tocsin.at(DEADLINE + MINUTE)
@@ -197,7 +197,7 @@ def test_apply_warns_of_a_time_that_is_shifted_into_the_past(tocsin: Deployment)
     schedule = {"cron": "0 2 1 * *", "except": {"dates": ["2027-03-01"], "shift": "previous"}}
     job = {"name": "payroll", "schedule": schedule, "task": {"http": {"url": "http://pay.example.com/"}}}
     (warning,) = tocsin.request("POST", "/jobs/apply", {"jobs": [{"job": job}]})["warnings"]
-    assert warning["fix"].endswith("tocsin backfill start payroll --at 2027-02-28T02:00:00Z")
+    assert warning["fix"].endswith("tocsin job run payroll --for 2027-02-28T02:00:00Z --again")
 
 
 def test_timely_shift_does_not_count_as_missed(tocsin: Deployment) -> None:

@@ -106,7 +106,7 @@ def test_only_the_upstream_jobs_that_lack_something_are_named(tocsin: Deployment
     assert [(cause["detail"].removeprefix("The run waits: "), cause["fix"]) for cause in causes] == [
         (
             "fail failed for this period.",
-            "Run what is missing: `tocsin backfill start fail --at 2027-03-01T02:00:00Z --again failed`.",
+            "Run what is missing: `tocsin job run fail --for 2027-03-01T02:00:00Z --again`.",
         ),
         ("absent does not exist.", "Create the job absent with a schedule, or remove it from `after`."),
         ("hang has not ended for this period.", "See its runs: `tocsin run list hang`."),
@@ -186,7 +186,7 @@ def test_job_that_was_created_again_knows_the_runs_of_the_deleted_one(tocsin: De
     tocsin.at(TWO + MINUTE)
     tocsin.job("extract", "0 1,2 * * *")
     assert [tocsin.why("extract", at)["code"] for at in (ONE, TWO)] == ["on_time", "before_start"]
-    assert "tocsin backfill start extract --at 2027-03-01T02:00:00Z" in tocsin.why("sync", TWO)["fix"]
+    assert "tocsin job run extract --for 2027-03-01T02:00:00Z --again" in tocsin.why("sync", TWO)["fix"]
     assert tocsin.backfill("extract", ONE, TWO)["outcomes"] == {"unknown": 1, "never": 1}
     tocsin.at(TWO + 2 * MINUTE)
     assert tocsin.inputs("sync") == [{"extract": TWO}]

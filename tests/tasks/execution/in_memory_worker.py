@@ -52,6 +52,7 @@ class Run:
     token: UUID | None = None
     cancel: bool = False
     is_poison: bool = False
+    next_run_in: float | None = None  # of a job with the policy `skip`
     results: list[Result] = field(default_factory=list)
 
     @property
@@ -104,7 +105,8 @@ class MemoryStore:
                 run.status, run.token = RunStatus.RUNNING, wish.token
                 claimed[run.key] = Claimed(
                     lease=wish, job_name="job", task={"test": {}}, retry_policy={"maxAttempts": 2, "initialSec": 60},
-                    timeout=60, blocks_others=False, cancel_requested=run.cancel, lateness=0.0, is_poison=run.is_poison,
+                    timeout=60, cancel_requested=run.cancel, lateness=0.0, is_poison=run.is_poison,
+                    blocks_others=run.next_run_in is not None, next_run_in=run.next_run_in or 0.0,
                 )  # fmt: skip
         return claimed, self._away(requested, claimed)
 

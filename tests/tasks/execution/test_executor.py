@@ -138,10 +138,12 @@ async def test_attempt_that_is_stopped_before_its_start_is_not_executed(
     assert (attempt.called_at, [result.ending for result in last.results]) == (None, endings)
 
 
-async def _end_one_during_a_backlog(scene: Scene, outcome: Outcome) -> tuple[Run, list[Run], asyncio.Event]:
+async def _end_one_during_a_backlog(
+    scene: Scene, outcome: Outcome, **fields
+) -> tuple[Run, list[Run], asyncio.Event]:
     """End the first run of a worker with one slot; the others wait until the event is set."""
     go = asyncio.Event()
-    first, *others = scene.queue(BACKLOG + 5)
+    first, *others = scene.queue(BACKLOG + 5, **fields)
 
     async def waits(attempt: Attempt) -> Outcome:
         if attempt.key == first.key:
@@ -177,6 +179,19 @@ async def test_success_is_stored_although_the_backlog_continues(monkeypatch) -> 
         assert scene.path.claimer.has_backlog()
         go.set()
         await scene.ended(*others)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("next_run_in", "is_deferred"), [(60.0, False), (86_400.0, True)])
+@on_a_loop
+async def test_success_yields_only_if_no_run_would_be_skipped(monkeypatch, next_run_in, is_deferred) -> None:
+    monkeypatch.setattr(finisher, "DEFER_SECONDS", 3600)
+    async with Scene(slots=1).working() as scene:
+        first, others, go = await _end_one_during_a_backlog(scene, Succeeded(), next_run_in=next_run_in)
+        assert (first.results == []) is is_deferred
+        go.set()
+        await scene.ended(first, *others)
+    assert (first.last.deferred_ms is not None) is is_deferred
 
 
 @pytest.mark.slow

@@ -30,7 +30,7 @@ def start(settings: Settings, name: str, **document: Any) -> RunKey:
     task = {"workflow": {"name": "workflows.shop.count", "args": [1]}}
     doc = JobDocument.model_validate({"name": name, "task": task, **document})
     key, _ = transactions.at(
-        settings.shards, 0, lambda conn, _: starting.start(conn, doc, "default", starting.IdPolicy(), DAY)
+        settings.shards, 0, lambda conn, _: starting.start(conn, doc, "default", starting.IdPolicy())
     )
     return key
 

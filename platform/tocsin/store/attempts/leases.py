@@ -21,7 +21,7 @@ from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import exhausted, overdue, task_times
+from tocsin.store.attempts import exhausted, overdue, task_patches, task_times
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.async_connections import (
@@ -88,11 +88,14 @@ async def claim(
         claimed = _claimed(row, requested)
         if claimed.lease.attempt > 1 and row.of_job is None and exhausted.is_exhausted(claimed):
             claimed = await exhausted.with_last_failure(conn, claimed)
+        if row.task_patches and not (row.poll_url or row.begun_task or claimed.last_failure):
+            job_task = task_with_body(_task_of(row.task), row.json_body)
+            claimed = await task_patches.with_patches(conn, claimed, job_task, row.task_patches)
         claimed_runs[key := claimed.lease.key] = claimed
         is_late = row.lateness > available and row.is_scheduled and not row.late_on_purpose
         if is_late and claimed.is_first and not row.has_messages:
             late.append(key)
-        task_text = str(row.changed_task or row.begun_task or row.task)
+        task_text = str(claimed.task) if row.changed_task or row.begun_task else row.task
         if task_times.needs_job(claimed, task_text, is_step=row.of_job is not None):
             with_times.append(claimed)
     if with_times:
@@ -143,6 +146,7 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         repeats=row.repeats or 0,
         late_on_purpose=row.late_on_purpose,
         skips_overlap=row.skips_overlap,
+        next_run_in=row.next_run_in,
         has_messages=row.has_messages,
         hold=row.hold,
         is_workflow_job=row.is_workflow_job,

@@ -20,7 +20,7 @@ from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.shards.day_ranges import Days, groups
-from tocsin.store.transitions import attempts, edits, queueing
+from tocsin.store.transitions import attempts, details, edits, queueing
 from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
 
 PAGE = 500  # maximum runs of one round
@@ -85,6 +85,14 @@ def unclaimed(conn: Connection, owned: Owned, *, older_than: float) -> list[RunK
     arguments = {"partitions": list(owned), "age": timedelta(seconds=older_than), "limit": PAGE}
     with session_settings(conn):
         return [_key(*row) for row in conn.execute(sql.UNCLAIMED, arguments)]
+
+
+def report_unserved(conn: Connection, keys: Sequence[RunKey], served: Sequence[str]) -> None:
+    """Notify those of these queued runs that are in none of the served queues."""
+    for group in groups(keys, lambda key: key):
+        arguments = key_arguments(group) | {"served": list(served)}
+        with session_settings(conn):
+            conn.execute(Days.of_keys(group).bind(details.REPORT_UNSERVED), arguments)
 
 
 def recently_queued(

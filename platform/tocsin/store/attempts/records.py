@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, Suspension
@@ -64,6 +65,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     repeats: int = 0  # how often the run was repeated although it had succeeded
     late_on_purpose: bool = False  # backfilled, delayed or paused: its lateness is not measured
     skips_overlap: bool = False  # the job's overlap policy is `skip`
+    next_run_in: float = 0.0  # under that policy, seconds to the job's next scheduled run
     has_messages: bool = False  # the inbox of this workflow is not empty
     hold: str | None = (
         None  # `pause` or `cancel`: an unread request to the workflow that has created this run
@@ -92,6 +94,17 @@ class Claimed(Struct, frozen=True, kw_only=True):
     def is_first(self) -> bool:
         """Return whether this claim starts the run. Each workflow task and each poll is another claim."""
         return self.elapsed == 0 and self.lease.attempt == 1
+
+    def with_bad_task(self, error: str) -> Claimed:
+        """Return the claim with a failure that ends the run without an attempt."""
+        failure = Result(
+            lease=self.lease,
+            blocks_others=self.blocks_others,
+            ending=Ending.FAILED,
+            reason=Reason.BAD_TASK,
+            error=error,
+        )
+        return replace(self, last_failure=failure)
 
     def output_limit(self, display_limit: int) -> int:
         """Return the bytes of output to keep: more than for display if a workflow receives them."""
@@ -129,4 +142,5 @@ class Result(Struct, frozen=True, kw_only=True):
     poll_url: str | None = None  # URL to poll, for POLL
     sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
     output: Output | None = None
+    deferred_ms: int | None = None  # since the end of the attempt, if the worker has deferred the result
     workflow_task: WorkflowTask | None = None  # decisions of a workflow task, with any ending

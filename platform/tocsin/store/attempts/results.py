@@ -295,6 +295,7 @@ def _end_arguments(results: Sequence[Result]) -> dict[str, Any]:
         **_common_arguments(results),
         "types": text_array([_text(r.output.content_type) if r.output else None for r in results]),
         "contents": bytes_array([r.output.content if r.output else None for r in results]),
+        "deferrals": array([r.deferred_ms for r in results]),
     }
 
 

@@ -12,10 +12,9 @@ from msgspec.structs import replace
 
 from tocsin.errors import ScheduleError
 from tocsin.ids import RunKey
-from tocsin.model.status import Reason
 from tocsin.model.template import PERIOD_NAMES, NoPeriodError
 from tocsin.model.time_variables import ANY_NAME, fill_task
-from tocsin.store.attempts.records import Claimed, Ending, Result
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import Connection
 
@@ -53,11 +52,4 @@ def _filled(claimed: Claimed) -> Claimed:
     except (NoPeriodError, ScheduleError) as error:
         if claimed.lease.is_workflow and claimed.elapsed:  # its history has the arguments
             return claimed
-        failure = Result(
-            lease=claimed.lease,
-            blocks_others=claimed.blocks_others,
-            ending=Ending.FAILED,
-            reason=Reason.BAD_TASK,
-            error=str(error),
-        )
-        return replace(claimed, last_failure=failure)
+        return claimed.with_bad_task(str(error))

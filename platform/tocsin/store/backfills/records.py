@@ -17,9 +17,10 @@ from sqlalchemy import Connection, and_, insert, select, update
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, format_backfill_id, new_job_id, partition_of
-from tocsin.model.backfill import Again, BackfillState
-from tocsin.model.status import GapReason
+from tocsin.model.backfill import JOB_PAUSED, Again, BackfillState
+from tocsin.model.status import GapReason, Reason
 from tocsin.store.jobs import Job, JobRef, records
+from tocsin.store.run_sql.related_runs import states_of
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema.tables import backfills, gaps, jobs, runs
@@ -89,6 +90,18 @@ def create(conn: Connection, ref: JobRef, job: Job, request: Request) -> UUID:
     return backfill_id
 
 
+def record_stand_in(conn: Connection, ref: JobRef, job: Job, key: RunKey, at: datetime) -> None:
+    """Store the row by which `related_runs.stand_ins` finds a manual run. With `most` 0 the row is never listed."""
+    conn.execute(
+        insert(backfills).values(
+            partition_id=job.partition, backfill_id=new_job_id(ref.namespace, job.name, key.scheduled_at),
+            job_id=job.job_id, spec_id=0, namespace=ref.namespace, job_name=job.name, again=str(Again.NONE),
+            state=str(BackfillState.ENDED), from_at=at, to_at=at, cursor=at, most=0, total=1,
+            created_at=key.scheduled_at, ended_at=key.scheduled_at,
+        )
+    )  # fmt: skip
+
+
 def get(conn: Connection, backfill_id: UUID, namespace: str, *, lock: bool = False) -> Any:
     """Return the row of a backfill. Raises NotFoundError. Index: backfills_pkey."""
     statement = select(backfills).where(_condition(backfill_id), backfills.c.namespace == namespace)
@@ -102,7 +115,7 @@ def page(
     shards: ShardMap, namespace: str, job: JobRef | None, before: UUID | None, limit: int
 ) -> Sequence[Any]:
     """Return backfills older than `before`, newest first. Index: backfills_team. Cost: one statement a shard."""
-    statement = select(backfills).where(backfills.c.namespace == namespace)
+    statement = select(backfills).where(backfills.c.namespace == namespace, backfills.c.most > 0)
     if job is not None:
         of_job = backfills.c.job_name == job.name if job.name else backfills.c.job_id == job.job_id
         statement = statement.where(backfills.c.partition_id == job.partition, of_job)
@@ -136,11 +149,25 @@ def set_state(
         )
     values: dict[str, Any] = {"state": str(state), "reason": reason}
     if state == BackfillState.RUNNING:
+        _refuse_held(conn, row)
         values["failures_in_row"] = 0
     conn.execute(update(backfills).where(_condition(backfill_id)).values(**values))
     if state == BackfillState.CANCELLED and row.live:
         cancel_runs(conn, live_groups(row)[0], reason)
     return get(conn, backfill_id, namespace)
+
+
+def _refuse_held(conn: Connection, row: Any) -> None:
+    """Raise ConflictError if the pause of its job has stopped a backfill."""
+    of_job = (jobs.c.partition_id == row.partition_id, jobs.c.job_id == row.job_id)
+    if not conn.scalar(select(jobs.c.paused).where(*of_job)):
+        return
+    live = states_of(transactions.driver(conn), [key_of(row.job_id, at) for at in row.live])
+    if row.reason == JOB_PAUSED or any(run.reason == Reason.JOB_PAUSED for run in live.values()):
+        raise ConflictError(
+            f"the pause of {row.job_name} holds backfill {format_backfill_id(row.backfill_id)}",
+            fix=f"resume the job: tocsin job resume {row.job_name}",
+        )
 
 
 def live_groups(row: Any) -> list[Sequence[RunKey]]:

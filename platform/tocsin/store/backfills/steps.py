@@ -1,11 +1,7 @@
 """Steps of a backfill: count the runs that have ended, start the next ones, and move the cursor, in one transaction.
 
-The node that owns the job's partition makes the steps, so a stale node changes nothing. Runs are started like manual
-ones, with a trigger of kind `run`, in the tier `batch`. They do not count for the job's overlap policy: a run on time
-is never skipped because of them. A node that dies between two steps leaves a consistent row for the next owner.
-
-A time that is older than the retention has no place in the history. Its run has the present instant, and `stands_for`
-has the time. A time whose workflow was repaired counts by the newest repair.
+The node that owns the job's partition makes the steps, so a stale node changes nothing. A step only selects times;
+`runs/requested_runs.py` starts them. A node that dies between two steps leaves a consistent row for the next owner.
 """
 
 from __future__ import annotations
@@ -18,29 +14,21 @@ from uuid import UUID
 
 from psycopg import Connection
 from psycopg.rows import class_row
-from psycopg.types.json import Jsonb
 
-from tocsin.model.backfill import FAILURES, Action, Again, BackfillState, action_for, room, times_in, without
-from tocsin.model.job import After
-from tocsin.model.status import FINAL, GapReason, Overlap, RunStatus
-from tocsin.model.upstream import Period
-from tocsin.schedules import Schedule
+from tocsin.model.backfill import FAILURES, Again, BackfillState, is_selected, room, times_in, without
+from tocsin.model.status import FINAL, GapReason, RunStatus
 from tocsin.store.run_sql.live_lookup import live_run_of
-from tocsin.store.run_sql.related_runs import key_at, stand_ins, states_of, with_newest_repairs
-from tocsin.store.runs import sql as run_sql
+from tocsin.store.run_sql.related_runs import key_at, runs_of, states_of, with_newest_repairs
+from tocsin.store.runs import requested_runs
 from tocsin.store.schema import days
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.day_ranges import MAX_DAYS, Days
-from tocsin.store.shards.wakeups import NOTIFY
-from tocsin.store.transitions import creation, repeats
-from tocsin.store.transitions.upstream import PUT_UPSTREAMS
 from tocsin.store.triggers.partitions import Owned, fenced
-from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec, previous_time
+from tocsin.store.triggers.plans import LOAD_SPECS, parse_spec
 
 LOOK = 1000  # scheduled times examined in one step
 MAX_OPEN_BACKFILLS = 1000  # backfills of one shard in one round
-_MICROSECOND = timedelta(microseconds=1)
 
 # Index: all of backfills_open, which is small; jobs_pkey. Teams take turns. A paused backfill needs steps only to
 # count its last runs, or to end with its job.
@@ -51,12 +39,6 @@ WHERE (partition_id = ANY(%s)) IS TRUE AND ended_at IS NULL AND (state <> 'pause
 ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY backfill_id), backfill_id LIMIT %s
 """
 
-# Index: backfills_open. Whether another backfill of the job has runs that it has not seen end.
-OTHERS_LIVE = """
-SELECT FROM backfills
-WHERE partition_id = %s AND job_id = %s AND backfill_id <> %s AND ended_at IS NULL AND live <> '{}' LIMIT 1
-"""
-
 # Index: backfills_pkey. A step that another connection is making, or a change by a user, is not waited for.
 LOCK = """
 SELECT job_id, spec_id, from_at, to_at, again, most, total, state, reason, cursor, succeeded, failed,
@@ -64,11 +46,13 @@ SELECT job_id, spec_id, from_at, to_at, again, most, total, state, reason, curso
 FROM backfills WHERE partition_id = %s AND backfill_id = %s AND ended_at IS NULL FOR UPDATE SKIP LOCKED
 """
 
-# Index: jobs_pkey. No run is added to a job that is being deleted.
+# Index: backfills_pkey, jobs_pkey. No run is added to a job that is being deleted. A pause locks the job before its
+# backfills, and so does a step.
 SHARE_JOB = """
-SELECT version, task_kind, overlap, pool, namespace || '/' || gate AS limit_key, deleted_at IS NOT NULL AS deleted,
-       namespace, extras -> 'after' AS after FROM jobs
-WHERE partition_id = %s AND job_id = %s FOR SHARE
+SELECT CASE WHEN j.overlap <> 'allow' THEN j.max_running END AS max_running, j.pool,
+       j.namespace || '/' || j.gate AS limit_key, j.deleted_at IS NOT NULL AS deleted
+FROM backfills b JOIN jobs j USING (partition_id, job_id)
+WHERE b.partition_id = %s AND b.backfill_id = %s FOR SHARE OF j
 """
 
 # Index: gaps_pkey.
@@ -143,14 +127,10 @@ class _Backfill:
 class _Job:
     """Job that is locked for the step."""
 
-    version: int
-    task_kind: str
-    overlap: str
+    max_running: int | None  # of its overlap policy
     pool: str
     limit_key: str | None
     deleted: bool
-    namespace: str
-    after: dict[str, Any] | None
 
 
 def open_backfills(conn: Connection, partitions: Sequence[int]) -> list[tuple[int, UUID]]:
@@ -168,25 +148,27 @@ def step(
     with fenced(conn, {partition: owned[partition]}, progress) as args:
         if args is None:
             return progress
+        job = conn.cursor(row_factory=class_row(_Job)).execute(SHARE_JOB, (partition, backfill_id)).fetchone()
         backfill = (
             conn.cursor(row_factory=class_row(_Backfill)).execute(LOCK, (partition, backfill_id)).fetchone()
         )
-        if backfill is None:
+        if job is None or backfill is None:
             return progress
         now = args["now"]
-        (job,) = conn.cursor(row_factory=class_row(_Job)).execute(SHARE_JOB, (partition, backfill.job_id))
         _count_ended(conn, backfill)
         if job.deleted and backfill.state != BackfillState.CANCELLED:
             backfill.state, backfill.reason = BackfillState.CANCELLED, "the job was deleted"
         elif backfill.state == BackfillState.RUNNING and backfill.failures < FAILURES:
-            limit = backfill.most
-            if job.overlap != Overlap.ALLOW and not job.limit_key:  # one run for all backfills of the job
-                limit = 1 - conn.execute(OTHERS_LIVE, (partition, backfill.job_id, backfill_id)).rowcount
+            limit = min(backfill.most, job.max_running or backfill.most)
             free = room(limit, len(backfill.live), contended=False)
             if free and _is_contended(conn, owned, job, now):
                 free = room(limit, len(backfill.live), contended=True)
-            started = _start(conn, partition, backfill, job, free, now, retention, progress) if free else []
-            _put_upstreams(conn, shards, partition, backfill, job, started)
+            if free and (runs := _next_times(conn, partition, backfill, free, now, retention, progress)):
+                started = requested_runs.start(
+                    conn, shards, backfill.job_id, runs, by="backfill", now=now, retention=retention
+                )
+                backfill.live += [key.scheduled_at for key in started]
+                progress.started = len(started)
         if backfill.state != BackfillState.CANCELLED and not backfill.live and _is_complete(backfill):
             backfill.state, backfill.reason = BackfillState.ENDED, None
         elif backfill.state == BackfillState.RUNNING and backfill.failures >= FAILURES:
@@ -195,8 +177,6 @@ def step(
                 f"{backfill.failures} runs in a row failed",
             )
         _store(conn, partition, backfill_id, backfill, now)
-        if progress.started:
-            conn.execute(NOTIFY)
     return progress
 
 
@@ -213,28 +193,9 @@ def _is_contended(conn: Connection, owned: Owned, job: _Job, now: datetime) -> b
     return bool(contended)
 
 
-def _statuses(conn: Connection, job_id: UUID, times: Sequence[datetime]) -> list[Any]:
-    """Return time, status and end of the runs that exist at these times."""
-    return list(states_of(conn, [key_at(job_id, at) for at in times]).values())
-
-
-def runs_of(conn: Connection, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
-    """Return the runs that have the newest outcomes of these ascending scheduled times."""
-    runs = first_runs_of(conn, job_id, times)
-    return dict(zip(runs, with_newest_repairs(conn, job_id, list(runs.values())), strict=True))
-
-
-def first_runs_of(conn: Connection, job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
-    """Return the runs of these ascending scheduled times, with those that stand for a time older than the history."""
-    if not times:
-        return {}
-    old = {row.stands_for: row for row in stand_ins(conn, job_id, times[0], times[-1])}
-    return old | {row.scheduled_at: row for row in _statuses(conn, job_id, times)}
-
-
 def _count_ended(conn: Connection, backfill: _Backfill) -> None:
     """Count the live runs that have ended, in the order in which they ended."""
-    runs = _statuses(conn, backfill.job_id, backfill.live)
+    runs = states_of(conn, [key_at(backfill.job_id, at) for at in backfill.live]).values()
     rows = [run for run in runs if run.status not in FINAL]
     rows += with_newest_repairs(conn, backfill.job_id, [run for run in runs if run.status in FINAL])
     ended = sorted(
@@ -250,31 +211,29 @@ def _count_ended(conn: Connection, backfill: _Backfill) -> None:
     backfill.live = sorted(row.scheduled_at for row in rows if row.status not in FINAL)
 
 
-def _start(
+def _next_times(
     conn: Connection,
     partition: int,
     backfill: _Backfill,
-    job: _Job,
     free: int,
     now: datetime,
     retention: timedelta,
     progress: BackfillProgress,
-) -> list[tuple[datetime, datetime]]:
-    """Start up to `free` runs on at most MAX_DAYS days, and move the cursor behind the last time that was examined.
+) -> dict[datetime, Any]:
+    """Select up to `free` times on at most MAX_DAYS days, and move the cursor behind the last time that was examined.
 
-    Returns for each run the time in its key, and the time that it stands for.
+    Returns for each time its newest run, or None.
     """
-    schedule = _schedule(conn, backfill)
-    create: list[datetime] = []
-    repeat: dict[datetime, datetime] = {}  # scheduled times by the time in the key of their run
+    schedule = parse_spec(conn.execute(LOAD_SPECS, ([backfill.spec_id],)).fetchall()[0][1]).schedule
+    selected: dict[datetime, Any] = {}
     written_days: set[date] = set()
 
     def has_room() -> bool:
-        return len(create) + len(repeat) < free and len(written_days) < MAX_DAYS
+        return len(selected) < free and len(written_days) < MAX_DAYS
 
     while has_room() and progress.examined < LOOK and backfill.cursor < backfill.to_at:
         # Few times at first: most steps need no more, and computing them delays the threads that fire.
-        size = max(free - len(create) - len(repeat), min(4 * progress.examined, LOOK))
+        size = max(free - len(selected), min(4 * progress.examined, LOOK))
         times = times_in(schedule, backfill.cursor, backfill.to_at, size)
         runs = runs_of(conn, backfill.job_id, times)
         statuses = {at: run.status for at, run in runs.items()}
@@ -284,54 +243,13 @@ def _start(
                 break
             progress.examined += 1
             backfill.cursor = at
-            action = action_for(statuses.get(at), Again(backfill.again))
-            if action is Action.CREATE:
-                create.append(at)
-                written_days.add(days.day_of(now if at < now - retention else at))
-            elif action is Action.REPEAT:
-                repeat[runs[at].scheduled_at] = at
-                written_days.add(days.day_of(runs[at].scheduled_at))
+            if is_selected(statuses.get(at), Again(backfill.again)):
+                selected[at] = runs.get(at)
+                written_days.add(days.day_of(requested_runs.day_written(at, runs.get(at), now, retention)))
         else:
             if len(times) < size:
                 backfill.cursor = backfill.to_at
-    started = _create(conn, partition, backfill.job_id, job, create, now, retention) + list(repeat)
-    if repeat:
-        keys = {
-            "partitions": [partition] * len(repeat),
-            "jobs": [backfill.job_id] * len(repeat),
-            "scheduled_times": list(repeat),
-        }
-        conn.execute(run_sql.FORGET_DEAD, keys)
-        conn.execute(Days.of(repeat).bind(repeats.REPEAT), keys)
-    backfill.live += started
-    progress.started = len(started)
-    return list(zip(started, [*create, *repeat.values()], strict=True))
-
-
-def _schedule(conn: Connection, backfill: _Backfill) -> Schedule:
-    return parse_spec(conn.execute(LOAD_SPECS, ([backfill.spec_id],)).fetchall()[0][1]).schedule
-
-
-def _put_upstreams(
-    conn: Connection,
-    shards: ShardMap,
-    partition: int,
-    backfill: _Backfill,
-    job: _Job,
-    started: Sequence[tuple[datetime, datetime]],
-) -> None:
-    """Give the runs of a job with `after` the upstream runs of their periods."""
-    if job.after is None or not started:
-        return
-    from tocsin.store.dependencies import states  # needs SQLAlchemy, which other nodes do without
-
-    schedule = _schedule(conn, backfill)
-    periods = [Period(previous_time(schedule, at), at) for _, at in started]
-    documents = states.documents(shards, job.namespace, After.model_validate(job.after), periods)
-    for (key_time, _), of_run in zip(started, documents, strict=True):
-        conn.execute(
-            Days.of([key_time]).bind(PUT_UPSTREAMS), (Jsonb(of_run), partition, backfill.job_id, key_time)
-        )
+    return selected
 
 
 def _excluded(
@@ -342,31 +260,6 @@ def _excluded(
         return []
     arguments = (partition, job_id, times[-1], times[0], GapReason.EXCLUDED)
     return [(first, last) for first, last in conn.execute(EXCLUDED, arguments)]
-
-
-def _create(
-    conn: Connection,
-    partition: int,
-    job_id: UUID,
-    job: _Job,
-    times: Sequence[datetime],
-    now: datetime,
-    retention: timedelta,
-) -> list[datetime]:
-    """Insert runs with their triggers; return the scheduled times in their keys."""
-    if not times:
-        return []
-    oldest = now - retention
-    keys = [now + place * _MICROSECOND if at < oldest else at for place, at in enumerate(times)]
-    days.ensure(conn, {days.day_of(at) for at in keys})
-    conn.execute(
-        creation.START_BACKFILLED,
-        {
-            "partition": partition, "job": job_id, "version": job.version, "kind": job.task_kind, "now": now,
-            "times": keys, "old": [at if at < oldest else None for at in times],
-        },
-    )  # fmt: skip
-    return keys
 
 
 def _store(conn: Connection, partition: int, backfill_id: UUID, backfill: _Backfill, now: datetime) -> None:

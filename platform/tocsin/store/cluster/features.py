@@ -52,6 +52,7 @@ FEATURES: tuple[Feature, ...] = (
         pointer="#/task/notice/json",
         pattern=r"\{\{\s*(title|error|scheduledAt|url)\b",
     ),
+    Feature(name="notify.output", role="node", pointer="#/notify/on", pattern="output"),
     Feature(name="backfill", role="worker", pointer="#/from"),  # of the request that starts one
     Feature(name="backfill", role="node", pointer="#/from"),
     Feature(name="retry.task", role="worker", pointer="#/retry/task"),  # of the request that repeats a run

@@ -26,18 +26,16 @@ from sqlalchemy import Connection, and_, func, select, tuple_
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey
-from tocsin.store.dependencies import states
 from tocsin.store.jobs import JobRef, records, workflow_id_locks
-from tocsin.store.runs import sql
+from tocsin.store.runs import requested_runs, sql
 from tocsin.store.runs.causes import cause_of
 from tocsin.store.runs.listed_days import day_groups, read_each
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import dead_runs, jobs, runs
 from tocsin.store.shards import Shard, ShardMap, spares, transactions
+from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.shards.wakeups import NOTIFY
-from tocsin.store.transitions import repeats
 from tocsin.store.workflows import resets
 
 BATCH = 500  # runs of one transaction
@@ -51,6 +49,7 @@ class DeadRun:
     key: RunKey
     job_name: str
     owner: str
+    kept_time: datetime | None
     failed_at: datetime
     kind: str
     attempts: int
@@ -111,6 +110,7 @@ def _select(run_filter: Filter) -> Any:
         select(
             dead_runs.c.job_id, dead_runs.c.scheduled_at, dead_runs.c.failed_at, runs.c.attempt, runs.c.reason,
             runs.c.error, runs.c.task_kind, jobs.c.name, jobs.c.owner,
+            func.coalesce(runs.c.kept_time, runs.c.stands_for).label("kept_time"),
         )
         .join(runs, _same(runs, "partition_id", "job_id", "scheduled_at"))
         .join(jobs, _same(jobs, "partition_id", "job_id"))
@@ -166,6 +166,7 @@ def _dead_run(row: Any) -> DeadRun:
         key=key_of(row.job_id, row.scheduled_at),
         job_name=row.name,
         owner=row.owner,
+        kept_time=row.kept_time,
         failed_at=row.failed_at,
         kind=row.task_kind,
         attempts=row.attempt,
@@ -283,22 +284,10 @@ def _keys(conn: Connection, statement: Any) -> list[RunKey]:
 
 def _forget(conn: Connection, keys: Sequence[RunKey]) -> list[RunKey]:
     """Remove runs from the list; return them, without those that a concurrent request has removed."""
-    rows = driver(conn).execute(f"{sql.FORGET_DEAD} RETURNING d.job_id, d.scheduled_at", _arguments(keys))
+    rows = driver(conn).execute(f"{sql.FORGET_DEAD} RETURNING d.job_id, d.scheduled_at", key_arguments(keys))
     return [key_of(job_id, scheduled_at) for job_id, scheduled_at in rows]
 
 
 def _redrive(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> int:
-    arguments = _arguments(keys)
-    driver(conn).execute(sql.SHARE_JOBS, arguments)
-    count = driver(conn).execute(Days.of_keys(keys).bind(repeats.REDRIVE), arguments).rowcount
-    states.refresh(driver(conn), shards, keys)
-    driver(conn).execute(NOTIFY)
-    return count
-
-
-def _arguments(keys: Sequence[RunKey]) -> dict[str, Any]:
-    return {
-        "partitions": [key.partition for key in keys],
-        "jobs": [key.job_id for key in keys],
-        "scheduled_times": [key.scheduled_at for key in keys],
-    }
+    driver(conn).execute(sql.SHARE_JOBS, key_arguments(keys))
+    return len(requested_runs.repeat(driver(conn), shards, keys, "redrive"))

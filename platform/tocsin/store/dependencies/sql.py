@@ -1,5 +1,6 @@
 """Statements of dependencies: first those of the runs that wait, then those that read an upstream job."""
 
+from tocsin.model.backfill import JOB_PAUSED
 from tocsin.model.upstream import MAX_OUTPUT
 from tocsin.store.run_sql.accounts import HAS_OWN_TIME, IS_FIRED
 from tocsin.store.run_sql.related_runs import OF_KEYS
@@ -43,7 +44,8 @@ _NAMED = """SELECT partition_id, job_id, name, task_kind, spec_id, paused, creat
 JOBS = f"""
 SELECT j.*, t.scheduled_at AS pending, ARRAY(
     SELECT ARRAY[b.cursor, b.to_at] FROM backfills b
-    WHERE b.partition_id = j.partition_id AND b.job_id = j.job_id AND b.ended_at IS NULL AND b.state = 'running'
+    WHERE b.partition_id = j.partition_id AND b.job_id = j.job_id AND b.ended_at IS NULL
+      AND (b.state = 'running' OR b.state = 'paused' AND b.reason = '{JOB_PAUSED}')
 ) AS backfilling
 FROM (
     ({_NAMED} AND deleted_at IS NULL) UNION ALL ({_NAMED} AND deleted_at > %(since)s ORDER BY deleted_at DESC LIMIT 1)
@@ -141,8 +143,12 @@ ON CONFLICT DO NOTHING
 """
 FORGET_FAILURE = "DELETE FROM old_failures WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s"
 
-# Index: runs_pkey of the days, jobs_pkey.
-WITHOUT_OUTPUT = f"""
-SELECT r.partition_id, r.job_id, r.scheduled_at, r.upstreams, j.namespace {OF_KEYS}
-JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id WHERE r.upstreams @? '$[*].period'
+_TIME_COLUMNS = "r.job_id, r.scheduled_at, r.rerun_of, coalesce(r.kept_time, r.stands_for) AS named_time"
+# Index: runs_pkey of the days.
+TIMES = f"SELECT {_TIME_COLUMNS} {OF_KEYS}"
+# Index: runs_pkey of the days, jobs_pkey. A run that was started for no time belongs to no period.
+WITH_UPSTREAM_JOBS = f"""
+SELECT r.partition_id, {_TIME_COLUMNS}, j.namespace, j.spec_id, j.extras -> 'after' AS after {OF_KEYS}
+JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
+WHERE j.extras ? 'after' AND (r.upstreams IS NOT NULL OR coalesce(r.kept_time, r.stands_for) IS NOT NULL OR {HAS_OWN_TIME})
 """

@@ -1,7 +1,7 @@
 """Read the records of an upstream job, for any number of periods in one transaction of its shard.
 
 A time counts by its run, whoever started it: the schedule, a backfill, or a user who named the time. Times that are
-older than the history count by the run that a backfill made for them (`stands_for`), or by the copy in
+older than the history count by their stand-ins (`stands_for`), or by the copy in
 `last_outcomes` or `old_failures`. The newest repair of a workflow takes the place of its run. A deleted job of the
 same name counts for the periods in which it ran.
 """
@@ -23,12 +23,12 @@ from tocsin.ids import RunKey, partition_of_name, run_id
 from tocsin.model.job import After
 from tocsin.model.upstream import Absence, Period, UpstreamState
 from tocsin.store.dependencies import records, sql
-from tocsin.store.run_sql.related_runs import read_runs
+from tocsin.store.run_sql.related_runs import key_at, read_runs
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.transitions import upstream
-from tocsin.store.triggers.plans import SpecReader
+from tocsin.store.triggers.plans import SpecReader, previous_time
 
 _MICROSECOND = timedelta(microseconds=1)
 _COPIED_TOGETHER = 200
@@ -44,35 +44,32 @@ def read(
     )
 
 
-def documents(
-    shards: ShardMap, namespace: str, after: After, periods: Sequence[Period]
-) -> list[list[dict[str, Any]]]:
-    """Return `runs.upstreams` for backfilled times, which do not wait: they get the records as they are now."""
-    states = [read(shards, namespace, name, periods) for name in after.jobs]
-    any_outcome = after.when == "ended"
-    return [
-        [of_job[period].document(period, any_outcome=any_outcome) for of_job in states] for period in periods
-    ]
+def put_upstreams(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
+    """Give runs that do not wait the records of their upstream jobs as they are now, for the period of their time."""
+    by_job = defaultdict(list)
+    for row in read_runs(conn, sql.WITH_UPSTREAM_JOBS, keys):
+        by_job[row.job_id].append(row)
+    specs = SpecReader(conn)
+    for rows in by_job.values():
+        after, schedule = After.model_validate(rows[0].after), specs.schedule(rows[0].spec_id)
+        times = [_first_time(conn, row) for row in rows]
+        periods = [Period(previous_time(schedule, at) if schedule else at, at) for at in times]
+        states = [read(shards, rows[0].namespace, name, set(periods)) for name in after.jobs]
+        for row, period in zip(rows, periods, strict=True):
+            documents = [of_job[period].document(any_outcome=after.when == "ended") for of_job in states]
+            statement = Days.of([row.scheduled_at]).bind(upstream.PUT_UPSTREAMS)
+            conn.execute(statement, (Jsonb(documents), row.partition_id, row.job_id, row.scheduled_at))
 
 
-def refresh(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) -> None:
-    """Read again the upstream jobs whose outputs these runs lacked, before the runs are repeated."""
-    rows = read_runs(conn, sql.WITHOUT_OUTPUT, keys)
-    lacking: dict[tuple[str, str], list[dict[str, Any]]] = defaultdict(list)
-    for row in rows:
-        for document in row.upstreams:
-            if "period" in document:
-                lacking[row.namespace, document["job"]].append(document)
-    for (namespace, name), stale in lacking.items():
-        periods = [Period(*map(datetime.fromisoformat, document["period"])) for document in stale]
-        states = read(shards, namespace, name, set(periods))
-        for document, period in zip(stale, periods, strict=True):
-            present = states[period].document(period, any_outcome=document["anyOutcome"])
-            document.clear()
-            document.update(present)
-    for row in rows:
-        statement = Days.of([row.scheduled_at]).bind(upstream.PUT_UPSTREAMS)
-        conn.execute(statement, (Jsonb(row.upstreams), row.partition_id, row.job_id, row.scheduled_at))
+def _first_time(conn: Connection, run: Any) -> datetime:
+    """Return the scheduled time of a run; for a retry with a new time, that of the first run that it repeats."""
+    while run.named_time is None and run.rerun_of:
+        repeated = read_runs(conn, sql.TIMES, [key_at(run.job_id, run.rerun_of)])
+        if not repeated:
+            break
+        (run,) = repeated
+    time: datetime = run.named_time or run.rerun_of or run.scheduled_at
+    return time
 
 
 def keep_outcome(conn: Connection, namespace: str, name: str, before: datetime) -> None:

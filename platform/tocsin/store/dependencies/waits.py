@@ -84,7 +84,7 @@ def settle(
     """End these waits of one job: start the runs for which nothing is missing, and skip the others.
 
     One transaction, so that the job's overlap policy sees all of the runs together. Weakness: it locks each day
-    on which one of them is scheduled; a run waits for 30 days at most.
+    on which one of them is scheduled; a run waits for 30 days at most, unless its job is paused.
     """
     result = SettleResult()
     with fenced(conn, {ended[0][0].partition: epoch}, result) as args:
@@ -114,7 +114,7 @@ def cut_short(conn: Connection, wait: Wait, states: Sequence[UpstreamState], now
 
 
 def _ending(wait: Wait, states: Sequence[UpstreamState], now: datetime) -> dict[str, Any]:
-    documents = [state.document(wait.period, any_outcome=wait.any_outcome) for state in states]
+    documents = [state.document(any_outcome=wait.any_outcome) for state in states]
     return {
         "partition": wait.partition, "job": wait.job_id, "at": wait.scheduled_at, "now": now,
         "names": wait.names, "any_outcome": wait.any_outcome, "give_up_at": wait.give_up_at,
@@ -132,13 +132,14 @@ def postpone(conn: Connection, waits: Sequence[tuple[Wait, bool]]) -> None:
         conn.execute(sql.POSTPONE, (*map(list, zip(*rows, strict=True)), MAX_PAUSE))
 
 
-def change(conn: Connection, job_id: UUID, after: After | None) -> None:
-    """Apply an edit of `after` to the job's waiting runs. Without upstream jobs they start."""
-    names = list(after.jobs) if after else []
+def change(conn: Connection, job_id: UUID, old: After | None, new: After | None, *, is_paused: bool) -> None:
+    """Apply an edit of `after`, a pause or a resume to the job's waiting runs. Without upstream jobs they start."""
+    names = list(new.jobs) if new else []
+    old_wait, wait = (timedelta(seconds=after.wait_sec if after else 0) for after in (old, new))
     row = {
         "partition": partition_of(job_id), "job": job_id, "names": names, "upstreams": pending_upstreams(names),
-        "any_outcome": after is not None and after.when == "ended",
-        "wait": timedelta(seconds=after.wait_sec if after else 0),
+        "any_outcome": new is not None and new.when == "ended", "old_wait": old_wait, "wait": wait,
+        "is_paused": is_paused,
     }  # fmt: skip
     if times := [at for (at,) in conn.execute(sql.WAITING_TIMES, row)]:
         conn.execute(Days.of(times).bind(upstream.CHANGE), row)

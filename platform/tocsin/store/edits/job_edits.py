@@ -31,7 +31,7 @@ from tocsin.model.job import JobDocument
 from tocsin.model.merge import is_same
 from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job, problems_under
-from tocsin.model.status import GapReason, TriggerKind
+from tocsin.model.status import POSTPONED, GapReason, Reason, TriggerKind
 from tocsin.store.dependencies import waits
 from tocsin.store.edits import live_runs, stopping
 from tocsin.store.jobs import Job, JobRef, creation, records, sql, workflow_id_locks
@@ -166,12 +166,22 @@ def edit_all(conn: Connection, edits: Sequence[Edit]) -> list[tuple[Job, bool]]:
         _declare(conn, revisions)
         _write(conn, revisions)
     for _, locked, old, new, _, _ in revisions:
-        if new.after != old.after:
-            waits.change(driver(conn), locked.job.job_id, new.after)
+        if new.after != old.after or (new.after and new.paused != old.paused):
+            waits.change(driver(conn), locked.job.job_id, old.after, new.after, is_paused=new.paused)
+        if _is_postponed(old, new):
+            stopping.cancel(conn, locked.job.job_id, Reason.REPLACED, POSTPONED)
     live_runs.follow(
         driver(conn), [live_runs.Edit(item.job.job_id, item.old, item.new) for item in revisions]
     )
     return results
+
+
+def _is_postponed(old: JobDocument, new: JobDocument) -> bool:
+    """Return whether the only time of a job was replaced by another one."""
+    match old.schedule, new.schedule:
+        case schedules.AtSchedule(instant=before), schedules.AtSchedule(instant=after):
+            return before != after
+    return False
 
 
 def is_unchanged(old: dict[str, Any], new: dict[str, Any]) -> bool:
@@ -352,7 +362,7 @@ def remove(
         .where(jobs.c.partition_id == partition_of(locked.job.job_id), jobs.c.job_id == locked.job.job_id)
         .values(deleted_at=locked.now, version=locked.job.version + 1, updated_at=locked.now)
     )
-    stopping.cancel(conn, locked.job.job_id)
+    stopping.cancel(conn, locked.job.job_id, Reason.JOB_DELETED, "the job was deleted")
     return locked.job
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -10,6 +11,7 @@ from uuid import UUID
 
 from sqlalchemy import Connection, Row, Select, and_, case, func, select
 
+from tocsin import schedules
 from tocsin.errors import NotFoundError
 from tocsin.ids import format_job_id, parse_job_id, partition_of, partition_of_name
 from tocsin.model.defaults import completed, with_extras
@@ -47,6 +49,7 @@ class Job:
     pause_reason: str | None
     deleted_at: datetime | None
     next_run_at: datetime | None
+    early_times: Sequence[datetime] = ()  # times that have run before they were due
     # Only in the result of an edit that has changed the times.
     replaced_schedule: Schedule | None = field(default=None, compare=False)
 
@@ -58,6 +61,12 @@ class Job:
     @property
     def partition(self) -> int:
         return partition_of(self.job_id)
+
+    def first_unused(self, at: datetime | None) -> datetime | None:
+        """Return this scheduled time, or the following one if a run was already requested for it."""
+        while at is not None and at in self.early_times:
+            at = schedules.next_after(schedules.parse(self.document["schedule"]), at)
+        return at
 
 
 def parse_ref(text: str, namespace: str) -> JobRef:
@@ -81,7 +90,8 @@ def select_jobs() -> Select[Any]:
     return select(
         jobs.c.job_id, jobs.c.definition, jobs.c.version, jobs.c.created_at, jobs.c.updated_at,
         case((jobs.c.json_version == jobs.c.version, jobs.c.json_body)).label("json_body"),
-        jobs.c.extras, jobs.c.pause_reason, jobs.c.deleted_at, triggers.c.scheduled_at.label("stops_at"),
+        jobs.c.extras, jobs.c.pause_reason, jobs.c.deleted_at, jobs.c.early_times,
+        triggers.c.scheduled_at.label("stops_at"),
     ).outerjoin(
         triggers,
         and_(
@@ -104,6 +114,7 @@ def job_of(row: Row[Any]) -> Job:
         pause_reason=row.pause_reason,
         deleted_at=row.deleted_at,
         next_run_at=next_run_at(document, row.stops_at),
+        early_times=row.early_times or (),
     )
 
 
@@ -135,6 +146,16 @@ def get(conn: Connection, ref: JobRef, *, deleted: bool = False, lock: bool = Fa
     return existing(
         ref, conn.execute(statement.with_for_update(of=jobs) if lock else statement).first(), deleted=deleted
     )
+
+
+def get_or_deleted(conn: Connection, ref: JobRef) -> Job:
+    """Return the job, or else the last deleted one of its name. Raises NotFoundError."""
+    try:
+        return get(conn, ref, deleted=True)
+    except NotFoundError:
+        if (deleted := deleted_namesake(conn, ref)) is None:
+            raise
+        return deleted
 
 
 def existing(ref: JobRef, row: Row[Any] | None, *, deleted: bool) -> Job:

@@ -1,9 +1,9 @@
 """Events of jobs, read in the shards of the jobs. Their ends are in `recoveries`, and the notices in `records`.
 
-A trigger adds the key of each failure, skipped run, gap, breach and pause to `job_events`, in the transaction that
-writes the record, so it does not matter when that commits. A node marks the rows of a team as a batch, adds the batch
-to the notices, and deletes it. Thousands of failures become one row for each job, cause and channel. No message is
-sent from the transaction that ends a run.
+The key of each failure, skipped or unserved run, gap, breach, pause and output is added to `job_events` in the
+transaction that writes the record, so it does not matter when that commits. A node marks the rows of a team as a
+batch, adds the batch to the notices, and deletes it. Thousands of failures become one row for each job, cause and
+channel. No message is sent from the transaction that ends a run.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from uuid import UUID
 
 from psycopg import Connection
 
-from tocsin.store.run_sql.related_runs import key_at, of_backfills
+from tocsin.model.notice_message import MAX_OUTPUT_BYTES
+from tocsin.store.run_sql.related_runs import OF_KEYS, key_at, of_backfills, read_runs
 from tocsin.store.run_sql.targets import TARGET_SQL
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days, groups
@@ -47,7 +48,8 @@ _DELETE_UNTIL = f"DELETE FROM job_events WHERE {_OF_TEAM} AND created_at <= %(un
 # The host, image or name that the task uses. Causes that lie in tocsin have none: they affect all jobs alike.
 _TARGET = f"""
 CASE WHEN e.reason IN ('missed', 'paused', 'late_node', 'late_worker', 'lease_expired', 'upstream', 'maintenance',
-                       'unknown') THEN NULL
+                       'unknown', 'queue_full', 'overlap') THEN NULL
+     WHEN e.reason = 'no_worker' THEN j.pool
      WHEN e.reason = 'limit' THEN j.definition #>> '{{concurrency,key}}'
      ELSE {TARGET_SQL} END
 """
@@ -75,7 +77,11 @@ _OTHER_RECORDS = f"""
         UNION ALL
         SELECT updated_at, NULL, updated_at, 'pause', 'pause', 'paused', pause_reason, 1, NULL
         FROM jobs r WHERE k.source = 'pause' AND {_SAME_JOB} AND r.paused AND r.updated_at = k.created_at
-    ) details WHERE k.source NOT IN ('failure', 'skip')"""
+        UNION ALL
+        SELECT k.scheduled_at, NULL, k.created_at, 'missed', 'no_worker', 'no_worker',
+               'no worker serves its pool', 1, NULL
+        WHERE k.source = 'no_worker'
+    ) details WHERE k.source NOT IN ('failure', 'skip', 'output')"""
 # One run for each day with events.
 _DAYS = f"SELECT DISTINCT ON (date_trunc('day', scheduled_at, 'UTC')) job_id, scheduled_at FROM ({_KEYS}) k"
 _FAILED_RERUNS = f"SELECT r.job_id, r.scheduled_at {_ENDED_RUNS} AND k.is_failure AND r.rerun_of IS NOT NULL"
@@ -89,7 +95,9 @@ _RUN_RECORDS = f"""
                     SELECT * FROM unnest(%(jobs)s::uuid[], %(times)s::timestamptz[])) THEN 'backfill'
                 ELSE 'failure' END,
            CASE WHEN k.is_failure THEN coalesce(r.reason, 'failed') ELSE replace(r.reason, 'replaced', 'missed') END,
-           r.error, 1::int8, NULL::text
+           coalesce(r.error, CASE r.reason WHEN 'queue_full' THEN 'too many runs were waiting'
+                                           WHEN 'overlap' THEN 'an earlier run has been active for over an hour' END),
+           1::int8, NULL::text
     {_ENDED_RUNS} AND (k.is_failure OR r.status = 'skipped' AND r.finished_at = k.since)"""
 # A breach says less than the failure that caused it.
 _LATEST = "ORDER BY e.kind = 'breach', coalesce(e.stands_for, e.scheduled_at) DESC"
@@ -107,7 +115,8 @@ SELECT channel, left(concat_ws(' ', CASE WHEN e.kind = 'backfill' THEN e.kind EN
        coalesce(sum(e.count) FILTER (WHERE e.level = 'start'), 0)::int8 AS late_starts,
        coalesce(sum(e.count) FILTER (WHERE e.level = 'succeed'), 0)::int8 AS late_successes,
        bool_or(j.extras #> '{{notify,on}}' ? 'recovery') AS closing,
-       bool_or(e.kind <> 'pause' AND (e.kind <> 'failure' OR j.paused AND e.since > j.updated_at)) AS is_lasting
+       bool_or(e.kind NOT IN ('pause', 'no_worker')
+               AND (e.kind <> 'failure' OR j.paused AND e.since > j.updated_at)) AS is_lasting
 FROM records e
 JOIN jobs j ON j.partition_id = e.partition_id AND j.job_id = e.job_id
 CROSS JOIN LATERAL (SELECT DISTINCT jsonb_array_elements_text(j.extras #> '{{notify,to}}')) AS c (channel)
@@ -118,6 +127,19 @@ GROUP BY 1, 2, j.job_id, j.name
 _RUN_EVENTS, _OTHER_EVENTS = (
     _EVENTS.replace("RECORDS", records) for records in (_RUN_RECORDS, _OTHER_RECORDS)
 )
+_OUTPUT_KEYS = f"SELECT job_id, scheduled_at FROM ({_BATCH}) k WHERE source = 'output'"
+# Index: runs_pkey, run_outputs_pkey, jobs_pkey. One byte more than a message shows, so that the cut is marked.
+_OUTPUTS = f"""
+SELECT channel, r.job_id, j.name, r.scheduled_at, r.stands_for, r.finished_at,
+       substring(coalesce(r.output, separate.content) FOR {MAX_OUTPUT_BYTES + 1}) AS content {OF_KEYS}
+LEFT JOIN LATERAL (
+    SELECT content FROM run_outputs x WHERE x.partition_id = r.partition_id AND x.job_id = r.job_id
+      AND x.scheduled_at = r.scheduled_at AND ON_DAYS(x.scheduled_at) AND x.attempt = r.attempt OFFSET 0
+) separate ON true
+JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
+CROSS JOIN LATERAL (SELECT DISTINCT jsonb_array_elements_text(j.extras #> '{{notify,to}}')) AS c (channel)
+WHERE r.status = 'succeeded' AND length(coalesce(r.output, separate.content)) > 0 AND length(channel) <= 128
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,7 +210,7 @@ def of_batch(conn: Connection, team: str, batch: datetime) -> list[Event]:
     for group in groups([key_at(*row) for row in conn.execute(_DAYS, arguments)], lambda key: key):
         rows += _run_events(conn, Days.of_keys(group), arguments)
     merged: dict[tuple[str, str, UUID], Event] = {}
-    for event in (Event(**row._asdict()) for row in rows):
+    for event in [Event(**row._asdict()) for row in rows] + _output_events(conn, arguments):
         key = event.channel, event.cause, event.job_id
         merged[key] = _merged(merged[key], event) if key in merged else event
     return list(merged.values())
@@ -199,6 +221,20 @@ def _run_events(conn: Connection, days: Days, arguments: dict[str, Any]) -> list
     repairs = list(of_backfills(conn, reruns))
     keys = {"jobs": [key.job_id for key in repairs], "times": [key.scheduled_at for key in repairs]}
     return named_rows(conn, days.bind(_RUN_EVENTS), arguments | keys)
+
+
+def _output_events(conn: Connection, arguments: dict[str, Any]) -> list[Event]:
+    """Return an event for each run that has printed something. Each job has a cause of its own."""
+    keys = [key_at(*row) for row in conn.execute(_OUTPUT_KEYS, arguments)]
+    return [
+        Event(
+            channel=row.channel, cause=f"output {row.name}", job_id=row.job_id, name=row.name, since=row.finished_at,
+            scheduled_at=row.scheduled_at, stands_for=row.stands_for, kind="output",
+            error=row.content.decode(errors="replace").replace("\x00", ""), events=1, late_starts=0, late_successes=0,
+            closing=False, is_lasting=True,
+        )
+        for row in read_runs(conn, _OUTPUTS, keys)
+    ]  # fmt: skip
 
 
 def _merged(first: Event, second: Event) -> Event:

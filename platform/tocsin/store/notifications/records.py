@@ -19,7 +19,7 @@ from uuid import UUID
 from psycopg import Connection
 
 from tocsin.ids import partition_of
-from tocsin.model.notice_message import MAX_NAMES, Notice
+from tocsin.model.notice_message import LOST_TIMES, MAX_NAMES, Notice
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications.events import AffectedJob, Event
 from tocsin.store.shards.arrays import array
@@ -41,7 +41,8 @@ _DETAILS = ", ".join(
     for name in ("scheduled_at", "stands_for", "kind", "error")
 )
 # Index: notices_pkey, notice_jobs_pkey. The key changes when the cause comes back after its closing message. A job
-# with a lasting event is not looked at until a message has been sent: its `look_at` is infinite.
+# with a lasting event is not looked at until a message has been sent: its `look_at` is infinite. No `close` follows
+# an output, so each one needs a further message.
 _ADD = f"""
 WITH events AS MATERIALIZED (
     SELECT * FROM json_to_recordset(%(events)s) AS e (
@@ -52,7 +53,7 @@ WITH events AS MATERIALIZED (
     INSERT INTO notice_jobs AS j (partition_id, namespace, channel, cause, job_id, name, since, scheduled_at,
                                   stands_for, kind, error, events, late_starts, late_successes, look_at)
     SELECT %(home)s, %(team)s, channel, cause, job_id, name, since, scheduled_at, stands_for, kind, error, events,
-           late_starts, late_successes, CASE WHEN is_lasting AND NOT EXISTS (
+           late_starts, late_successes, CASE WHEN kind = 'output' OR is_lasting AND NOT EXISTS (
                SELECT FROM notices n WHERE n.partition_id = %(home)s AND n.namespace = %(team)s
                  AND n.channel = e.channel AND n.cause = e.cause AND n.opened AND n.ended_at IS NULL
            ) THEN 'infinity' ELSE %(now)s + %(first)s / 2 END
@@ -138,7 +139,10 @@ UPDATE notices SET opened = false, attempted = false, held = false, failed_at = 
                    closed_at = %(now)s, next_at = %(keep_until)s
 WHERE {_OF_NOTICE}
 """
-_WATCH = f"UPDATE notice_jobs SET look_at = %(now)s WHERE {_OF_NOTICE} AND look_at = 'infinity'"
+_WATCH = f"""
+UPDATE notice_jobs SET look_at = %(now)s WHERE {_OF_NOTICE} AND look_at = 'infinity'
+  AND (kind IS DISTINCT FROM 'output' OR NOT EXISTS (SELECT FROM notices WHERE {_OF_NOTICE} AND changed_at > read_at))
+"""
 # After `open` or `update`.
 _REPORTED = f"""
 UPDATE notices SET opened = true, run_at = NULL, held = false, failed_at = NULL, sent_at = coalesce(read_at, %(now)s),
@@ -165,7 +169,7 @@ _JOBS = """
 SELECT * FROM notice_jobs j WHERE j.partition_id = n.partition_id AND j.namespace = n.namespace
   AND j.channel = n.channel AND j.cause = n.cause"""
 # A later success does not undo a time that was missed or late, so such a job stays in the messages.
-_IS_SHOWN = "(j.look_at IS NOT NULL OR n.ended_at IS NOT NULL OR j.kind IN ('missed', 'upstream', 'breach'))"
+_IS_SHOWN = f"(j.look_at IS NOT NULL OR n.ended_at IS NOT NULL OR j.kind IN {(*LOST_TIMES, 'breach')})"
 _SHOWN_JOBS = f"{_JOBS} AND {_IS_SHOWN} ORDER BY j.since DESC, j.name"
 # Index: notices_pkey, notice_jobs_pkey. Cost: the jobs of the notices.
 _PRESENT = f"""

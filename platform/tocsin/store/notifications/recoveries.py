@@ -70,6 +70,8 @@ def close_reasons(conn: Connection, jobs: Sequence[AffectedJob]) -> dict[Affecte
             reasons[job] = "deleted"
         elif not state.is_subscribed:
             reasons[job] = "unsubscribed"
+        elif job.kind == "output":  # it is looked at only after its message
+            reasons[job] = "reported"
         elif job.kind == "pause":
             reasons[job] = None if state.paused else "resumed"
     outcomes = _outcomes(conn, [job for job in jobs if job not in reasons])

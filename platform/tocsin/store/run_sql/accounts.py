@@ -11,9 +11,13 @@ from tocsin.model.account import Window
 
 # Whether the schedule created the run `r`; a backfill that repeats it replaces its origin.
 IS_FIRED = """(r.origin = 'schedule' OR (r.account @> '[{"origin": "schedule"}]') IS TRUE)"""
+# Whether a user has named the time in the key of the manual run `r`.
+HAS_REQUESTED_TIME = (
+    "r.origin = 'manual' AND r.scheduled_at NOT BETWEEN r.created_at AND r.created_at + interval '1 ms'"
+)
 # Whether the run `r` has a scheduled time that was requested, instead of the instant of its start.
-HAS_OWN_TIME = """(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL AND r.rerun_of IS NULL
-    OR r.origin = 'manual' AND r.scheduled_at NOT BETWEEN r.created_at AND r.created_at + interval '1 ms')"""
+HAS_OWN_TIME = f"""(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL AND r.rerun_of IS NULL
+    OR {HAS_REQUESTED_TIME})"""
 # Whether a worker has begun the run `r`. The repair of a workflow has `started_at` from its creation.
 HAS_BEGUN = "(r.started_at IS NOT NULL AND r.attempt_started_at IS NOT NULL)"
 WAS_PAUSED = """(r.account @> '[{"paused": true}]') IS TRUE"""
@@ -73,9 +77,9 @@ def delay(until: str) -> str:
 
 
 def again(by: str) -> str:
-    """Return the entries that keep the ended execution of the run `r` when it is started again."""
+    """Return the entries that keep the ended execution of the run `r` when it is started again. `by` is SQL."""
     return f"""jsonb_build_array(jsonb_build_object(
-        'again', '{by}', 'until', clock_timestamp(), 'origin', r.origin, 'status', r.status, 'reason', r.reason,
+        'again', {by}, 'until', clock_timestamp(), 'origin', r.origin, 'status', r.status, 'reason', r.reason,
         'firedAt', r.fired_at, 'startedAt', r.started_at, 'finishedAt', r.finished_at))"""
 
 

@@ -1,4 +1,4 @@
-"""Held runs: scheduled runs that had not begun when their job was paused.
+"""Held runs: runs of the schedule or of a backfill that had not begun when their job was paused.
 
 A held run has the reason `job_paused`, no permit, and no place under an overlap policy. Its trigger is never due, and
 lets the indexes of `triggers` find it.

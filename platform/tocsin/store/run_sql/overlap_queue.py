@@ -1,17 +1,21 @@
-"""Statement that gives triggers to the oldest waiting runs of jobs, as many as their overlap policies allow."""
+"""Statement that gives triggers to the waiting runs of jobs in turn, as many as their overlap policies allow."""
 
-# Whether the run `r` repeats a failure, which has left the list of failures for it.
-REPEATS_FAILURE = "(r.past_attempts IS NOT NULL OR (r.origin = 'rerun' AND r.task_kind = 'workflow'))"
+from tocsin.store.run_sql.accounts import DUE_AT, HAS_REQUESTED_TIME
+
+# Whether the run `r` is a requested run (`store/runs/requested_runs.py`), or repeats another run.
+IS_REQUESTED = f"""(r.past_attempts IS NOT NULL OR r.origin IN ('rerun', 'backfill') OR r.stands_for IS NOT NULL
+    OR {HAS_REQUESTED_TIME})"""
+_TURN = f"CASE WHEN {IS_REQUESTED} THEN {DUE_AT} ELSE r.scheduled_at END, r.scheduled_at"
 # Index: runs_limited, one probe per job and recent day. Cost: the live runs of these jobs, bounded by their
-# max_running and queue_limit. A run that already has a trigger keeps it and gets no second one.
-RELEASE_OF_JOBS = """
+# max_running, queue_limit and requested runs. A run that already has a trigger gets no second one.
+RELEASE_OF_JOBS = f"""
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
 SELECT w.partition_id, w.now, w.job_id, w.scheduled_at, 'run', w.job_version, 1, true
 FROM (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, r.job_version, j.max_running, c.now,
            count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
                OVER job AS active,
-           count(*) FILTER (WHERE r.status = 'waiting') OVER (job ORDER BY r.scheduled_at) AS place
+           count(*) FILTER (WHERE r.status = 'waiting') OVER (job ORDER BY {_TURN}) AS place
     FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
     JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
     JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id

@@ -1,6 +1,6 @@
 """Runs that count for another scheduled time than that of their key: repairs of workflows, and stand-ins.
 
-A stand-in is the run that a backfill makes for a time older than the history. Both may be on any later day, so they
+A stand-in is the requested run of a time older than the history. Both may be on any later day, so they
 are searched a few days at a time, and chains of repairs are followed here instead of in SQL.
 """
 
@@ -47,7 +47,7 @@ _REPAIRS = f"""
 SELECT r.* FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(since)s::timestamptz[])
      AS k (partition_id, job_id, since)
 CROSS JOIN LATERAL (
-    SELECT r.job_id, r.scheduled_at, r.rerun_of, {", ".join(f"r.{name}" for name in COLUMNS)},
+    SELECT r.job_id, r.scheduled_at, r.rerun_of, r.task_kind, {", ".join(f"r.{name}" for name in COLUMNS)},
            {SUCCEEDED_AT} AS succeeded_at
     FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at >= k.since
       AND ON_DAYS(r.scheduled_at) AND {IS_REPAIR} OFFSET 0
@@ -61,8 +61,8 @@ _BACKFILL_SPAN = f"""
 SELECT min(created_at), CASE WHEN every(ended_at IS NOT NULL) THEN max(ended_at) END
 FROM backfills b WHERE {_OF_BACKFILLS}
 """
-# A stand-in has the instant of its start in its key. Index: backfills_pkey, runs_pkey of the days on which these
-# backfills ran.
+# A stand-in has the instant of its start in its key, and a row in `backfills` also if it is a manual run.
+# Index: backfills_pkey, runs_pkey of the days on which these backfills ran.
 _STAND_INS = f"""
 SELECT r.* FROM backfills b CROSS JOIN LATERAL (
     SELECT scheduled_at, status, reason, task_kind, stands_for, created_at, finished_at FROM runs r
@@ -161,6 +161,21 @@ def with_newest_repairs(conn: Connection[Any], job_id: UUID, runs: Sequence[Any]
     """Return these runs of a job, with the newest repair in the place of each repaired one."""
     newest = newest_repairs(conn, [(job_id, run.created_at) for run in runs if run.task_kind == "workflow"])
     return [newest.get(key_at(job_id, run.scheduled_at), run) for run in runs]
+
+
+def runs_of(conn: Connection[Any], job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
+    """Return the runs that have the newest outcomes of these ascending scheduled times."""
+    runs = first_runs_of(conn, job_id, times)
+    return dict(zip(runs, with_newest_repairs(conn, job_id, list(runs.values())), strict=True))
+
+
+def first_runs_of(conn: Connection[Any], job_id: UUID, times: Sequence[datetime]) -> dict[datetime, Any]:
+    """Return the runs of these ascending scheduled times, including stand-ins."""
+    if not times:
+        return {}
+    old = {row.stands_for: row for row in stand_ins(conn, job_id, times[0], times[-1])}
+    runs = states_of(conn, [key_at(job_id, at) for at in times])
+    return old | {key.scheduled_at: row for key, row in runs.items()}
 
 
 def of_backfills(conn: Connection[Any], keys: Collection[RunKey]) -> set[RunKey]:

@@ -3,7 +3,7 @@
 A run that no worker executes ends immediately, together with its trigger; so does a run that awaits a callback
 (`callbacks`), and a workflow, whose ID must be free when this commits. Another running one is marked; its worker sees
 the mark at the next heartbeat, or immediately through NOTIFY `tocsin_cancel`. When a run of a job with an overlap
-policy ends, the oldest waiting run of the job gets a trigger in the same transaction.
+policy ends, the next waiting run of the job gets a trigger in the same transaction.
 
 Weakness: a run whose worker has died stays running until the reaper handles it.
 """
@@ -16,17 +16,19 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Connection, Row, and_, delete, event, exists, func, select
+from sqlalchemy import Connection, Row, and_, delete, event, func, select
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import FINAL, LIVE, Reason, RunStatus, Suspension, TriggerKind
-from tocsin.store.runs.manual import key_of, put_run_trigger
+from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
+from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.live_runs import days_of_jobs
-from tocsin.store.schema.tables import jobs, live_runs, runs, triggers
+from tocsin.store.schema.tables import jobs, runs, triggers
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.day_ranges import Days
-from tocsin.store.shards.transactions import StaleReadError, database_now, driver
+from tocsin.store.shards.transactions import StaleReadError, driver
+from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.transitions.cancellation import CANCEL, REQUEST_CANCEL
 from tocsin.telemetry.metrics import run_ended
 
@@ -138,7 +140,8 @@ def _cancel(
         count_ended(conn, [(namespace, row.task_kind, RunStatus.CANCELLED) for row in without_worker])
     _request_cancel(conn, job_id, running)
     if has_overlap_policy and ending and scheduled_at is not None:
-        release_next(conn, job_id)
+        driver(conn).execute(RELEASE_OF_JOBS, ([partition_of(job_id)], [job_id]))
+        driver(conn).execute(NOTIFY)
     return CancelCounts(ended=len(ending), requested=len(set(running) - set(ending))), rows
 
 
@@ -172,37 +175,3 @@ def _request_cancel(conn: Connection, job_id: UUID, times: list[datetime]) -> No
 def _change(conn: Connection, statement: str, job_id: UUID, times: list[datetime], **values: str) -> None:
     arguments = {"partition": partition_of(job_id), "job": job_id, "times": array(times), **values}
     conn.exec_driver_sql(Days.of(times).bind(statement), arguments)
-
-
-def release_next(conn: Connection, job_id: UUID) -> RunKey | None:
-    """Give the oldest waiting run a trigger; the job row must be locked. Index: runs_limited.
-
-    One too many does no harm: the node does not admit the run, and it keeps waiting.
-    """
-    released = exists().where(
-        _run_triggers(job_id, None), triggers.c.scheduled_at == live_runs.c.scheduled_at
-    )
-    row = conn.execute(
-        select(live_runs.c.scheduled_at, live_runs.c.job_version)
-        .where(
-            live_runs.c.partition_id == partition_of(job_id),
-            live_runs.c.job_id == job_id,
-            live_runs.c.limited,
-            live_runs.c.status == str(RunStatus.WAITING),
-            ~released,
-        )
-        .order_by(live_runs.c.scheduled_at)
-        .limit(1)
-    ).first()
-    if row is None:
-        return None
-    put_run_trigger(
-        conn,
-        job_id,
-        row.scheduled_at,
-        fire_at=database_now(conn),
-        attempt=1,
-        job_version=row.job_version,
-        has_overlap_policy=True,
-    )
-    return key_of(job_id, row.scheduled_at)

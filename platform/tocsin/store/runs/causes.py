@@ -29,10 +29,14 @@ def cause_of(run: Any) -> Any:
     http_status = run.c.get("http_status", null())
     job = jobs.alias("j")
     is_held = run.c.status == RunStatus.WAITING
+    waits_upstream = (run.c.status == RunStatus.SCHEDULED) & (run.c.reason == Reason.UPSTREAM)
     reason = case(
-        (run.c.status == RunStatus.QUEUED, "queued"), else_=func.coalesce(run.c.reason, run.c.status)
+        (run.c.status == RunStatus.QUEUED, "queued"),
+        (waits_upstream & job.c.paused, str(Reason.JOB_PAUSED)),
+        else_=func.coalesce(run.c.reason, run.c.status),
     )
     target = case(
+        (reason == Reason.JOB_PAUSED, None),
         (run.c.status == RunStatus.QUEUED, func.concat_ws(" ", run.c.tier, job.c.pool, run.c.task_kind)),
         (run.c.reason == Reason.LIMIT, job.c.gate),
         (run.c.reason == Reason.UPSTREAM, literal_column(_UPSTREAM_SQL)),

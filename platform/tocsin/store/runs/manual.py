@@ -1,17 +1,17 @@
-"""Manual runs of a job, and re-runs of runs that have ended.
+"""Manual runs of a job, and re-runs of runs that have ended. `requested_runs.py` has the runs for a named time.
 
 The run is inserted as `scheduled`, together with a trigger of kind `run` that is due immediately. A node then sends
 it like any other run, under the job's overlap policy. The job row is locked FOR SHARE, so that no run is added to a
 job that is being deleted.
 
-The scheduled time is part of a run's key. If the caller gives none, it is the time of the database's clock, or the
-next microsecond that no other run of the job has.
+The scheduled time is part of a run's key. It is the time of the database's clock, or the next microsecond that no
+other run of the job has.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -21,8 +21,8 @@ from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
-from tocsin.errors import ConflictError, InvalidError, NotFoundError, Problem
-from tocsin.ids import RunKey, partition_of, run_id
+from tocsin.errors import ConflictError, NotFoundError
+from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
 from tocsin.store.jobs import JobRef, records
 from tocsin.store.runs import earlier_starts, sql
@@ -35,8 +35,13 @@ from tocsin.store.transitions import creation, details
 
 _STEP = timedelta(microseconds=1)
 _TRIES = 100
-ChangeTask = Callable[[dict[str, Any]], dict[str, Any]]
-AHEAD = timedelta(days=7)  # a manual run may have a scheduled time in the future, up to this far ahead
+
+
+class TaskChange(NamedTuple):
+    """Merge patch of the task of one run. `apply` receives the job's document, and returns the validated task."""
+
+    patch: dict[str, Any]
+    apply: Callable[[dict[str, Any]], dict[str, Any]]
 
 
 class Dispatch(NamedTuple):
@@ -51,62 +56,41 @@ _BY_NODE = Dispatch()
 
 
 def start(
-    conn: Connection,
-    ref: JobRef,
-    *,
-    scheduled_at: datetime | None = None,
-    retention: timedelta,
-    change: ChangeTask | None = None,
-    dispatch: Dispatch = _BY_NODE,
+    conn: Connection, ref: JobRef, *, change: TaskChange | None = None, dispatch: Dispatch = _BY_NODE
 ) -> RunKey:
-    """Start a run immediately. Raises ConflictError `run_exists`, InvalidError, NotFoundError.
-
-    `change` receives the job's document, and returns the task of this run.
-    """
-    job = _share(conn, ref)
-    now = _now(conn)
-    task = None if change is None else change(records.get(conn, ref).document)
-    if scheduled_at is None:
-        return _insert(conn, job, now, RunOrigin.MANUAL, task=task, dispatch=dispatch)
-    if not now - retention <= scheduled_at <= now + AHEAD:
-        raise InvalidError(
-            [
-                Problem(
-                    pointer="#/nominalTime",
-                    code="nominal_time_range",
-                    detail="this time is outside of the range that the history stores",
-                    fix=f"choose a time within the last {retention.days} or the next {AHEAD.days} days, "
-                    "or start a backfill",
-                )
-            ]
-        )
-    days.ensure(driver(conn), [days.day_of(scheduled_at)])
-    key = _put(conn, job, scheduled_at, now, RunOrigin.MANUAL, task=task)
-    if key is None:
-        existing = run_id(job.job_id, scheduled_at)
-        raise ConflictError(
-            f"run {existing} already has this scheduled time",
-            code="run_exists",
-            fix=f"repeat it: tocsin run retry {existing} --keep-time",
-        )
+    """Start a run immediately. Raises InvalidError, NotFoundError."""
+    key = _insert(conn, share(conn, ref), current_time(conn), RunOrigin.MANUAL, dispatch=dispatch)
+    if change is not None:
+        patch_task(conn, key, records.get(conn, ref).document, change)
     return key
+
+
+def patch_task(
+    conn: Connection, key: RunKey, document: dict[str, Any], change: TaskChange, earlier: Sequence[Any] = ()
+) -> None:
+    """Change the task of a run that this transaction has started. `earlier` are patches that `document` includes."""
+    _put_task(conn, key, change.apply(document), [*earlier, change.patch])
+
+
+def _put_task(conn: Connection, key: RunKey, task: Any, patches: Sequence[Any]) -> None:
+    values = {"task": json.dumps(task), "patches": json.dumps(patches)}
+    driver(conn).execute(details.PATCH_TASK, run_arguments(key) | values)
 
 
 def rerun(
     conn: Connection,
     key: RunKey,
-    change: ChangeTask | None = None,
+    change: TaskChange | None = None,
     *,
     may_be_live: bool = False,
     keeps_time: bool = False,
 ) -> RunKey:
-    """Start a new run that repeats one that has ended, with the same task or a changed one.
+    """Start a new run that repeats one that has ended, with its patches and the one of `change`.
 
-    `change` receives the job's document with the task of the repeated run, and returns the new task.
     `may_be_live`: the caller cancels the repeated run. `keeps_time`: the task gets the scheduled time of the repeated
     run instead of the present time. Raises ConflictError `run_not_final`, NotFoundError.
     """
-    job = _share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
+    job = share(conn, JobRef(partition=key.partition, namespace="", job_id=key.job_id), any_namespace=True)
     run = conn.execute(runs.select().where(run_condition(key))).one_or_none()
     if run is None:
         raise NotFoundError(f"run {key} not found")
@@ -119,10 +103,15 @@ def rerun(
     task, ref = run.changed_task, JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
     if run.task_kind == WORKFLOW:  # a reset has the call in its history
         task = None if may_be_live else earlier_starts.task_for_retry(conn, key, records.get(conn, ref), task)
+    new = _insert(conn, job, current_time(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
+    # Up to 0.4.0 a run has stored only the changed task, which then replaces that of the job.
+    patches = run.task_patches or ([task] if task and run.task_kind != WORKFLOW else [])
     if change is not None:
-        document = records.get(conn, ref).document
-        task = change(document if task is None else {**document, "task": task})
-    new = _insert(conn, job, _now(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
+        patch_task(
+            conn, new, records.get(conn, ref).document | ({"task": task} if task else {}), change, patches
+        )
+    elif patches:
+        _put_task(conn, new, task, patches)
     if keeps_time or run.upstreams is not None:
         inherited = {
             "kept_time": task_time(run) if keeps_time else None,
@@ -160,7 +149,7 @@ def run_condition(key: RunKey) -> Any:
     )
 
 
-def _share(conn: Connection, ref: JobRef, *, any_namespace: bool = False) -> Any:
+def share(conn: Connection, ref: JobRef, *, any_namespace: bool = False) -> Any:
     """Return the job and lock it against deletion."""
     condition = (
         and_(jobs.c.partition_id == ref.partition, jobs.c.job_id == ref.job_id)
@@ -187,7 +176,7 @@ def _share(conn: Connection, ref: JobRef, *, any_namespace: bool = False) -> Any
     return row
 
 
-def _now(conn: Connection) -> datetime:
+def current_time(conn: Connection) -> datetime:
     """Return the database's time, for which runs can be inserted."""
     now, has_partitions = days.now(driver(conn))
     if not has_partitions:
@@ -205,38 +194,21 @@ def _insert(
     task: Any = None,
     dispatch: Dispatch = _BY_NODE,
 ) -> RunKey:
-    for step in range(_TRIES):
-        key = _put(
-            conn, job, now + step * _STEP, now, origin, rerun_of=rerun_of, task=task, dispatch=dispatch
-        )
-        if key is not None:
+    """Insert run and trigger with the first free scheduled time from `now` on. Index: runs_pkey of the day."""
+    queue, delay, limit_key = dispatch
+    for scheduled_at in (now + step * _STEP for step in range(_TRIES)):
+        key = key_of(job.job_id, scheduled_at)
+        row = {
+            "partition": key.partition, "job": job.job_id, "scheduled_at": scheduled_at, "now": now,
+            "origin": str(origin), "version": job.version, "tier": job.tier, "kind": job.task_kind,
+            "has_overlap_policy": job.overlap != Overlap.ALLOW, "rerun_of": rerun_of,
+            "task": None if task is None else json.dumps(task),
+            "delayed_to": scheduled_at + delay if delay else None, "limit_key": limit_key,
+            "hint": WORKERS_FIRST if queue else str(key.partition), "start": f"{queue} {key}" if queue else None,
+        }  # fmt: skip
+        if conn.exec_driver_sql(creation.START, row).first():
             return key
     raise ConflictError("too many runs of this job are starting now", code="run_exists", fix="try again")
-
-
-def _put(
-    conn: Connection,
-    job: Any,
-    scheduled_at: datetime,
-    now: datetime,
-    origin: RunOrigin,
-    *,
-    rerun_of: datetime | None = None,
-    task: Any = None,
-    dispatch: Dispatch = _BY_NODE,
-) -> RunKey | None:
-    """Insert run and trigger; return None if a run already has this scheduled time. Index: runs_pkey of the day."""
-    key, (queue, delay, limit_key) = key_of(job.job_id, scheduled_at), dispatch
-    row = {
-        "partition": partition_of(job.job_id), "job": job.job_id, "scheduled_at": scheduled_at, "now": now,
-        "origin": str(origin), "version": job.version, "tier": job.tier, "kind": job.task_kind,
-        "has_overlap_policy": job.overlap != Overlap.ALLOW, "rerun_of": rerun_of,
-        "task": None if task is None else json.dumps(task),
-        "delayed_to": scheduled_at + delay if delay else None, "limit_key": limit_key,
-        "hint": WORKERS_FIRST if queue else str(key.partition), "start": f"{queue} {key}" if queue else None,
-    }  # fmt: skip
-    inserted = conn.exec_driver_sql(creation.START, row).first()
-    return key if inserted else None
 
 
 def put_run_trigger(

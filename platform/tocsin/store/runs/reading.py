@@ -41,7 +41,7 @@ from tocsin.store.shards.day_ranges import Days, groups, read_in_groups, scan
 from tocsin.store.shards.transactions import database_now, driver
 
 T = TypeVar("T")
-_LONG = ("output", "output_type", "changed_task", "begun_task", "traceback", "wait_state")
+_LONG = ("output", "output_type", "changed_task", "task_patches", "begun_task", "traceback", "wait_state")
 _HORIZON = text("SELECT nullif(live_horizon(), '-infinity')")
 _NULLS = dict.fromkeys(runs.c.keys())
 _OF_RUN = """x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = k.scheduled_at

@@ -88,7 +88,7 @@ def rows(
 ) -> list[Any]:
     """Return at most `limit` runs older than `after`, latest scheduled time first.
 
-    An exact name also finds the unfinished runs of deleted jobs.
+    An exact name also finds the runs of deleted jobs; only the unfinished ones if a job has the name again.
     `partitions`: partitions of this database to read; None: all.
     """
     job_criteria = job_conditions(conn, job_filter, partitions)
@@ -110,11 +110,15 @@ def rows(
 
         return list(islice(reading.scan_matching(conn, run_filter, lambda _: [], read), limit))
     matches = _by_job(conn, job_keys, run_filter, run_criteria, columns, limit)
-    deleted, live_statuses = deleted_ids(conn, job_filter), tuple(sorted(LIVE.intersection(statuses)))
-    if deleted and live_statuses and (partitions is None or partition_of(deleted[0]) in partitions):
-        unfinished = [*run_criteria, runs.c.finished_at.is_(None)]
-        live_filter = replace(run_filter, statuses=live_statuses)
-        matches += _by_job(conn, _key_table(deleted), live_filter, unfinished, columns, limit)
+    deleted = deleted_ids(conn, job_filter)
+    if deleted and (partitions is None or partition_of(deleted[0]) in partitions):
+        if run_filter.is_unresolved or conn.scalar(select(jobs.c.job_id).where(*job_criteria)):
+            run_criteria.append(runs.c.finished_at.is_(None))
+            statuses = tuple(sorted(LIVE.intersection(statuses)))
+            run_filter = replace(run_filter, statuses=statuses)
+        matches += (
+            _by_job(conn, _key_table(deleted), run_filter, run_criteria, columns, limit) if statuses else []
+        )
         matches.sort(key=lambda row: (row.scheduled_at, row.job_id), reverse=True)
     return matches[:limit]
 

@@ -1,4 +1,4 @@
-"""Statements that accompany the repetition of runs (`transitions/repeats.py`)."""
+"""Statements that accompany the repetition of runs (`requested_runs.py`)."""
 
 from __future__ import annotations
 

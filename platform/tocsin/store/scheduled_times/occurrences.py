@@ -26,7 +26,6 @@ from tocsin.model.account import Window, account_of
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
-from tocsin.store.backfills.steps import first_runs_of
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.run_sql import accounts, related_runs
@@ -140,7 +139,7 @@ def _future(job: Job, start: datetime, end: datetime, limit: int, now: datetime)
     times: list[Occurrence] = []
     at: datetime | None = max(job.next_run_at, start) - _MICROSECOND
     while at is not None and len(times) < limit:
-        at = schedules.next_after(schedule, at)
+        at = job.first_unused(schedules.next_after(schedule, at))
         if at is None or at > end:
             break
         times.append(Occurrence(scheduled_at=at, outcome="pending" if at <= now else "predicted"))
@@ -267,7 +266,7 @@ def _run_facts(
     now: datetime,
     maintenance: Sequence[Window],
 ) -> time_facts.RunFacts | None:
-    old = first_runs_of(driver(conn), job.job_id, [at]).get(at) if at < now - _DAY else None
+    old = related_runs.first_runs_of(driver(conn), job.job_id, [at]).get(at) if at < now - _DAY else None
     key = key_of(job.job_id, old.scheduled_at if old else at)
     try:
         first = reading.get(conn, key, namespace, retention)

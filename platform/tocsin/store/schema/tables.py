@@ -85,6 +85,7 @@ jobs = Table(
     # Fields that the previous release does not know (`EXTRAS` in `model/job.py`), in a column that its edits leave
     # unchanged. NULL: none.
     Column("extras", JSONB(none_as_null=True)),
+    Column("early_times", ARRAY(Instant)),  # coming times for which a run was requested
     Column("spec_id", BigInteger),  # NULL: manual runs only
     Column("jitter_us", BigInteger, nullable=False, server_default=text("0")),
     *_texts("task_kind", "tier"),
@@ -190,12 +191,14 @@ runs = Table(
     Column("has_own", Boolean),  # whether this workflow has started such runs; NULL: not yet
     Column("deaths", SmallInteger),  # workers lost since the workflow's last completed task
     Column("labels", JSONB(none_as_null=True)),  # set by the workflow's code; its job has further ones
-    # Scheduled time of a repair, or of a backfill's run if it is older than the history.
+    # Scheduled time of a repair, or of a requested run if the time is older than the history.
     Column("stands_for", Instant),
-    Column("repeats", SmallInteger),  # how often a backfill repeated the run although it had succeeded
+    Column("repeats", SmallInteger),  # how often the run was repeated although it had succeeded
     Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/dependencies`
-    # Task of a repeated run that was started with changes; NULL: the task of its job. JSON keeps the order of keys.
+    # Task of the last attempt of a run with changes; NULL: the task of its job. JSON keeps the order of keys.
     Column("changed_task", JSON(none_as_null=True)),
+    Column("task_patches", JSON(none_as_null=True)),  # which each attempt applies to the task of the job
+    Column("deferred_ms", SmallInteger),  # from the end of the call to `finished_at`, if the worker was busy
     Column("begun_task", JSON),  # `task` of the job before an edit, and the `attempt` that continues with it
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
@@ -546,7 +549,7 @@ backfills = Table(
     Column("reason", Text),  # of a pause or cancellation
     *(Column(name, Instant, nullable=False) for name in ("from_at", "to_at")),
     Column("cursor", Instant, nullable=False),  # the last scheduled time that was examined
-    Column("most", Integer, nullable=False),  # concurrent runs
+    Column("most", Integer, nullable=False),  # concurrent runs; 0: the row only locates a manual stand-in
     Column("total", Integer, nullable=False),
     *(
         Column(name, Integer, nullable=False, server_default=text("0"))

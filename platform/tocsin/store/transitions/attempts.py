@@ -35,7 +35,7 @@ def _hold_of(run: str) -> str:
         AND i.job_id = ({workflow} ->> 'job')::uuid AND i.scheduled_at = ({workflow} ->> 'at')::timestamptz"""
 
 
-# Index: jobs_pkey, runs_pkey of the scheduled days. Cost: two probes and one new row version per run.
+# Index: jobs_pkey, runs_pkey of the scheduled days, triggers_job. Cost: two probes and one new row version per run.
 # A claim whose commit was not acknowledged is repeated with the same token, and matches its own rows.
 # A run that has lost two workers is not marked as started: its worker does that when it begins (START_POISON_RUN). A resumed
 # attempt keeps the start time of the previous worker, so each worker knows how long the attempt has been passed on.
@@ -72,6 +72,9 @@ WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = a.attempt
   AND (r.status = 'queued' OR r.lease_token = a.token)
 RETURNING a.n, a.name, coalesce(r.own ->> 'owner', a.owner) AS owner, a.namespace, a.zone AS time_zone, a.json_body, a.skips_overlap, a.beat_app, a.pool,
+          CASE WHEN a.skips_overlap AND r.upstreams IS NULL THEN coalesce((
+              SELECT date_part('epoch', t.fire_at - c.now) FROM triggers t
+              WHERE t.partition_id = r.partition_id AND t.job_id = r.job_id AND t.kind = 'schedule' LIMIT 1), 0) ELSE 0 END AS next_run_in,
           coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry)::text AS retry_policy,
           coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
           r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS blocks_others, r.cancel_requested,
@@ -81,10 +84,11 @@ RETURNING a.n, a.name, coalesce(r.own ->> 'owner', a.owner) AS owner, a.namespac
           r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid AS of_job, r.own ? 'of' AS is_awaited,
           (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz AS of_scheduled_at,
-          CASE WHEN r.origin = 'schedule' THEN a.catch_up END AS catch_up, coalesce(r.kept_time, r.stands_for) AS stands_for, r.repeats,
-          r.origin IN ('manual', 'rerun') AS on_request, r.origin = 'schedule' AS is_scheduled, {IS_LATE_ON_PURPOSE} AS late_on_purpose,
+          CASE WHEN r.origin = 'schedule' AND r.past_attempts IS NULL THEN a.catch_up END AS catch_up, coalesce(r.kept_time, r.stands_for) AS stands_for, r.repeats,
+          r.origin IN ('manual', 'rerun') AS on_request, r.origin = 'schedule' AND r.past_attempts IS NULL AS is_scheduled,
+          {IS_LATE_ON_PURPOSE} AS late_on_purpose,
           CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
-          r.upstreams, r.changed_task, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id, r.start_key,
+          r.upstreams, r.changed_task, r.task_patches, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id, r.start_key,
           r.task_kind = 'workflow' AND r.own IS NULL AND r.start_key IS NULL AND NOT EXISTS (
               SELECT FROM workflow_jobs w WHERE w.partition_id = r.partition_id AND w.job_id = r.job_id
               AND w.sort <> 'job' OFFSET 0) AS is_workflow_job,
@@ -118,16 +122,16 @@ FINISH_ROW_ONLY = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), ended AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
-                         %(http_statuses)s::int2[], %(types)s::text[], %(contents)s::bytea[])
+                         %(http_statuses)s::int2[], %(types)s::text[], %(contents)s::bytea[], %(deferrals)s::int2[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
-                               output_type, output, n)
+                               output_type, output, deferred_ms, n)
     ORDER BY partition_id, job_id, scheduled_at
 )
 UPDATE runs r SET status = e.ending, http_status = e.http_status,
        reason = CASE WHEN {_IS_REPLACED} AND e.ending = 'cancelled' THEN r.reason ELSE e.reason END,
        error = CASE WHEN {_IS_REPLACED} AND e.ending = 'cancelled' THEN {_REPLACED} ELSE e.error END,
        finished_at = c.now, lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL,
-       output_type = e.output_type, output = e.output, sent_secrets = NULL, suspension = NULL
+       output_type = e.output_type, output = e.output, deferred_ms = e.deferred_ms, sent_secrets = NULL, suspension = NULL
 FROM ended e, clock c
 WHERE r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at = e.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = e.attempt AND r.lease_token = e.token

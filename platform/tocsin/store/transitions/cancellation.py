@@ -5,7 +5,7 @@ The function `drop_runs` of the database does the same for the activities and ch
 
 from tocsin.model.status import NOT_STOPPED
 from tocsin.store.run_sql import accounts
-from tocsin.store.run_sql.overlap_queue import REPEATS_FAILURE
+from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
 
 _RUNS = """partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = ANY(%(times)s::timestamptz[])
   AND ON_DAYS(scheduled_at)"""
@@ -22,8 +22,8 @@ WHERE {_RUNS} AND finished_at IS NULL
 # Index: runs_pkey of the scheduled days. The worker ends the run when a heartbeat returns the request.
 REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_RUNS} AND lease_token IS NOT NULL"
 
-# Index: runs_limited. Policy `cancel_running`: ends all runs before the newest one, except repairs. A run
-# that no worker executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger
+# Index: runs_limited. Policy `cancel_running`: ends all runs before the newest one, except requested runs. A
+# run that no worker executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger
 # has no effect.
 REPLACE = f"""
 WITH others AS MATERIALIZED (
@@ -32,7 +32,7 @@ WITH others AS MATERIALIZED (
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(newest)s::timestamptz[]) AS k (partition_id, job_id, newest)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at < k.newest
     WHERE r.limited AND (r.status IN ('waiting', 'queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
-      AND ON_DAYS(r.scheduled_at) AND NOT {REPEATS_FAILURE}
+      AND ON_DAYS(r.scheduled_at) AND NOT {IS_REQUESTED}
     ORDER BY r.partition_id, r.job_id, r.scheduled_at FOR NO KEY UPDATE OF r
 )
 UPDATE runs r SET cancel_requested = true, status = CASE WHEN o.asked THEN r.status WHEN r.status = 'waiting' THEN 'skipped' ELSE 'cancelled' END,
@@ -46,13 +46,13 @@ WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at
 RETURNING r.job_id, r.scheduled_at, o.asked
 """
 
-# Index: runs_limited. Policy `skip`: ends the oldest run that waits for a worker's return, as that worker
-# would end a missed one.
+# Index: runs_limited. Ends the oldest run that waits for a worker's return or behind requested runs, as a
+# worker would end a missed one.
 DROP_OLDEST = f"""
 UPDATE runs x SET status = 'skipped', reason = 'replaced', attempt = 1, error = %(error)s, finished_at = %(now)s
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[]) AS k (partition_id, job_id), LATERAL (
     SELECT min(r.scheduled_at) AS scheduled_at FROM live_runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
-      AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule' AND NOT {REPEATS_FAILURE} GROUP BY r.job_id
+      AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule' AND NOT {IS_REQUESTED} GROUP BY r.job_id
 ) oldest
 WHERE x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = oldest.scheduled_at AND ON_DAYS(x.scheduled_at)
 """

@@ -261,18 +261,22 @@ SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 
 FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
 """
 
-# Index: runs_pkey of the days. Runs of a backfill, with their triggers.
-START_BACKFILLED = """
+# Index: jobs_pkey, runs_pkey of the days. Requested runs of one job, with their triggers. Returns the times in the keys
+# that were free.
+START_REQUESTED = """
 WITH run AS (
     INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      stands_for, created_at)
-    SELECT %(partition)s, %(job)s, k.at, 'scheduled', 'backfill', 0, %(version)s, 'batch', %(kind)s,
-           k.stands_for, %(now)s
-    FROM unnest(%(times)s::timestamptz[], %(old)s::timestamptz[]) AS k (at, stands_for)
-    RETURNING scheduled_at
+                      limited, stands_for, rerun_of, created_at)
+    SELECT j.partition_id, j.job_id, k.at, 'scheduled', %(by)s, 0, j.version,
+           CASE %(by)s::text WHEN 'backfill' THEN 'batch' ELSE j.tier END, j.task_kind, j.overlap <> 'allow',
+           k.stands_for, k.rerun_of, %(now)s
+    FROM jobs j, unnest(%(times)s::timestamptz[], %(stands_for)s::timestamptz[], %(rerun_of)s::timestamptz[])
+         AS k (at, stands_for, rerun_of)
+    WHERE j.partition_id = %(partition)s AND j.job_id = %(job)s
+    ON CONFLICT DO NOTHING RETURNING scheduled_at, job_version, limited
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-SELECT %(partition)s, %(now)s, %(job)s, scheduled_at, 'run', %(version)s, 1, false FROM run
+SELECT %(partition)s, %(now)s, %(job)s, scheduled_at, 'run', job_version, 1, limited FROM run RETURNING scheduled_at
 """
 
 # A run of a channel, as START creates it; older clients know no other origin for such a run. Index: jobs_pkey, runs_pkey.

@@ -1,5 +1,8 @@
 """Statements that change a run and keep its status. Those of workers follow the rules of `attempts`."""
 
+from tocsin.config.task_kinds import OWN_QUEUES
+from tocsin.store.run_sql.routing import POOL
+
 # Index: runs_pkey of the scheduled day. For a poison run, whose claim leaves the start time empty: if the worker dies, only
 # the started run loses an attempt, because the others were only claimed. Repeating it only updates the start time.
 START_POISON_RUN = """
@@ -74,7 +77,10 @@ WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND lease_token = 
 _RUN = "partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s"
 # Index: runs_pkey of the day. Gives a new run what it takes over from the run that it repeats.
 INHERIT = f"UPDATE runs SET kept_time = %(kept_time)s, upstreams = %(upstreams)s::jsonb WHERE {_RUN}"
-# The same for a reset.
+PATCH_TASK = f"UPDATE runs SET changed_task = %(task)s::json, task_patches = %(patches)s::json WHERE {_RUN}"
+# For a claimed run whose job was edited.
+SET_CHANGED_TASK = f"UPDATE runs SET changed_task = %(task)s::json WHERE {_RUN}"
+# Gives the new run of a reset what it takes over.
 MARK_RESET = f"""
 UPDATE runs SET started_at = clock_timestamp(), labels = %(labels)s, kept_time = %(kept_time)s, stands_for = %(stands_for)s
 WHERE {_RUN}
@@ -86,6 +92,33 @@ SET_START_KEY = f"UPDATE runs SET start_key = %(start_key)s WHERE {_RUN}"
 KEEP_CALL = f"""
 UPDATE runs SET changed_task = %(task)s::json WHERE {_RUN} AND (%(is_replaced)s OR status = 'failed')
   AND NOT EXISTS (SELECT FROM workflow_events WHERE {_RUN} AND number = 1)
+"""
+
+_NO_WORKER = "'no worker serves its pool'"
+# Index: runs_pkey of the scheduled days, jobs_pkey. Notifies queued runs of jobs whose queue is not among the `served`
+# ones. Their error, which a claim removes, keeps them from being notified again.
+REPORT_UNSERVED = f"""
+WITH unserved AS MATERIALIZED (
+    SELECT r.partition_id, r.job_id, r.scheduled_at, j.namespace
+    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+         AS k (partition_id, job_id, scheduled_at)
+    JOIN jobs j USING (partition_id, job_id)
+    CROSS JOIN LATERAL (
+        SELECT r.partition_id, r.job_id, r.scheduled_at FROM runs r
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+          AND ON_DAYS(r.scheduled_at)
+          AND (r.status = 'queued' AND r.own IS NULL AND r.suspension IS NULL AND r.error IS DISTINCT FROM {_NO_WORKER}
+               AND concat(CASE WHEN r.task_kind IN {OWN_QUEUES} THEN r.task_kind END, '/', r.tier, '/', {POOL})
+                   <> ALL(%(served)s::text[])) IS TRUE
+        FOR NO KEY UPDATE SKIP LOCKED
+    ) r
+    WHERE j.extras ? 'notify'
+), events AS (
+    INSERT INTO job_events (partition_id, job_id, scheduled_at, source, namespace, created_at)
+    SELECT partition_id, job_id, scheduled_at, 'no_worker', namespace, clock_timestamp() FROM unserved
+)
+UPDATE runs r SET error = {_NO_WORKER} FROM unserved u
+WHERE r.partition_id = u.partition_id AND r.job_id = u.job_id AND r.scheduled_at = u.scheduled_at AND ON_DAYS(r.scheduled_at)
 """
 
 # Index: runs_queued, runs_leased. In the target of a move; see `moves/sql.py`: SETTLE_PARTITIONS.

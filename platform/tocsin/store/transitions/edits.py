@@ -57,7 +57,7 @@ WHERE {_THAT_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.numb
 # Gives queued runs back to the nodes, which send them to the workers that the job names now.
 RECALL = f"WITH {EDITS}, {LOCKED_RUNS}, {RECALL_PARTS}"
 # Runs that were sent count for the new policy. The others become due again, and are admitted by the new policy or
-# limit. Runs of backfills count for no policy.
+# limit.
 ADMIT_AGAIN = f"""
 WITH {EDITS}, free_triggers AS MATERIALIZED (
     SELECT {_KEY}, x.fire_at FROM edits e JOIN triggers x ON {_SAME_JOB} AND x.kind = 'run'
@@ -66,7 +66,7 @@ WITH {EDITS}, free_triggers AS MATERIALIZED (
     SELECT {_KEY} FROM edits e JOIN gate_queue x ON {_SAME_JOB} FOR UPDATE OF x SKIP LOCKED
 ), {LOCKED_RUNS}, judged AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.job_version, coalesce(r.past_attempts, 0) AS past,
-           r.has_policy AND (r.limited OR r.origin <> 'backfill') AS counts, t.fire_at,
+           r.has_policy AS counts, t.fire_at,
            has_trigger AND t IS NULL AS is_busy,
            CASE WHEN has_trigger THEN t IS NOT NULL AND r.attempt <= coalesce(r.past_attempts, 0) AND r.reason IS NULL
                 WHEN r.reason = 'limit'
@@ -101,15 +101,16 @@ STOPPED_JOBS = """edits AS MATERIALIZED (
     JOIN jobs USING (partition_id, job_id)
 )"""
 
-IS_STOPPED = (
-    "(r.origin = 'schedule' AND r.started_at IS NULL AND r.past_attempts IS NULL AND r.status <> 'running')"
-)
+# Whether tocsin would begin the run `r` by itself: for the schedule, or for a backfill.
+IS_STOPPED = """(r.started_at IS NULL AND r.status <> 'running'
+    AND (r.origin = 'schedule' AND r.past_attempts IS NULL OR r.origin = 'backfill'))"""
 _STOPPED = f"""WITH {STOPPED_JOBS.format(reads_history="false")}, stopped AS MATERIALIZED (
     SELECT r.*, e.namespace {_LIVE_RUNS} AND {IS_STOPPED} {_LOCK_RUNS}
 )"""
 # For a pause; `run_sql/held_runs.py` describes the result.
 HOLD = f"""{_STOPPED}
-UPDATE runs x SET status = 'scheduled', reason = 'job_paused', attempt = 0, fired_at = NULL,
+UPDATE runs x SET status = 'scheduled', reason = 'job_paused', fired_at = NULL,
+       attempt = CASE WHEN r.limited THEN 0 ELSE coalesce(r.past_attempts, 0) END,
        account = coalesce(r.account, '[]') || jsonb_build_object('until', clock_timestamp(), 'wait', CASE
            WHEN r.status = 'queued' THEN 'worker' WHEN EXISTS (SELECT FROM gate_queue x WHERE {SAME_RUN}) THEN 'limit'
            WHEN r.status = 'waiting' THEN 'overlap' ELSE 'node' END)
@@ -117,8 +118,8 @@ FROM stopped r WHERE {_THAT_RUN} AND (r.reason IN ('upstream', 'job_paused')) IS
 RETURNING x.job_id, x.scheduled_at
 """
 
-CANCEL_OF_DELETED = f"""{_STOPPED}
-UPDATE runs x SET status = 'cancelled', reason = 'job_deleted', error = 'the job was deleted',
+CANCEL_UNBEGUN = f"""{_STOPPED}
+UPDATE runs x SET status = 'cancelled', reason = %(reason)s, error = %(error)s,
        cancel_requested = true, finished_at = clock_timestamp()
 FROM stopped r WHERE {_THAT_RUN}
 RETURNING x.job_id, x.scheduled_at, r.namespace, x.task_kind
@@ -141,9 +142,9 @@ WITH resumed AS MATERIALIZED (
     FROM resumed k
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
       AND ON_DAYS(r.scheduled_at) AND r.reason = 'job_paused'
-    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version, r.limited
+    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.job_version, r.limited, r.attempt
 )
-INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version)
-SELECT partition_id, (SELECT clock_timestamp()), job_id, scheduled_at, 'run', job_version
+INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
+SELECT partition_id, (SELECT clock_timestamp()), job_id, scheduled_at, 'run', job_version, attempt + 1
 FROM released WHERE NOT limited
 """

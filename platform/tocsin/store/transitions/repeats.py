@@ -1,4 +1,4 @@
-"""Statements that repeat runs which have ended, for redrives and backfills."""
+"""Statement that starts ended runs again; see `store/runs/requested_runs.py`."""
 
 from tocsin.model.status import REASONS_WITH_TRACEBACK
 from tocsin.store.run_sql import accounts
@@ -12,21 +12,24 @@ _TRACEBACK = f"""CASE WHEN task_kind = 'workflow' THEN (
 ) WHEN reason IN ({", ".join(f"'{reason}'" for reason in REASONS_WITH_TRACEBACK)}) THEN traceback END"""
 
 # Index: runs_pkey of the scheduled days. The last attempt and its output become history; the run is then like one that
-# waits for a retry. Under an overlap policy it has attempt 0 and must be admitted like a new run.
-_AGAIN = """
+# waits for a retry. Under an overlap policy it has attempt 0 and must be admitted like a new run. A run that had
+# succeeded gets another idempotency key, because its target would refuse the old one. The `changed_task` of a workflow
+# is the call of its start.
+REPEAT = f"""
 WITH held AS MATERIALIZED (
-    SELECT r.*, {needs_admission} AS needs_admission, j.version
+    SELECT r.*, j.overlap <> 'allow' AS needs_admission, j.version, j.extras ? 'after' AS has_upstream_jobs,
+           %(by)s::text = 'redrive' OR r.task_kind = 'workflow' AS keeps_task
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
     JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id
-    WHERE ON_DAYS(r.scheduled_at) AND r.status IN ({statuses}) AND j.deleted_at IS NULL
+    WHERE ON_DAYS(r.scheduled_at) AND r.finished_at IS NOT NULL AND j.deleted_at IS NULL
     ORDER BY r.partition_id, r.job_id, r.scheduled_at
     FOR NO KEY UPDATE OF r
 ), history AS (
     INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, started_at, finished_at, lease_owner, http_status,
                           reason, error, traceback)
     SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, finished_at, lease_owner, http_status,
-           CASE WHEN status = 'succeeded' THEN 'repeated' ELSE coalesce(reason, 'internal') END, error, {traceback}
+           CASE WHEN status = 'succeeded' THEN 'repeated' ELSE coalesce(reason, 'internal') END, error, {_TRACEBACK}
     FROM held WHERE status <> 'skipped' ON CONFLICT DO NOTHING
 ), output AS (
     INSERT INTO run_outputs (partition_id, job_id, scheduled_at, attempt, content_type, size, truncated, content)
@@ -40,27 +43,15 @@ UPDATE runs r SET status = 'scheduled', past_attempts = h.attempt, attempt = CAS
        limited = h.needs_admission, job_version = h.version, reason = NULL, error = NULL, http_status = NULL, started_at = NULL,
        attempt_started_at = NULL, finished_at = NULL, lease_owner = NULL, output = NULL, output_type = NULL,
        poll_url = NULL, poll_until = NULL, progress = NULL, progress_note = NULL, traceback = NULL,
-       release = NULL, is_pinned = NULL, account = {account}{more}
+       release = NULL, is_pinned = NULL, cancel_requested = false, deaths = NULL, deferred_ms = NULL,
+       account = {accounts.appended(accounts.again("%(by)s::text"))},
+       origin = CASE %(by)s::text WHEN 'backfill' THEN 'backfill' ELSE h.origin END,
+       tier = CASE %(by)s::text WHEN 'backfill' THEN 'batch' ELSE h.tier END,
+       repeats = CASE WHEN h.status = 'succeeded' THEN coalesce(h.repeats, 0) + 1 ELSE h.repeats END,
+       upstreams = CASE WHEN h.has_upstream_jobs THEN h.upstreams END,
+       changed_task = CASE WHEN h.keeps_task THEN h.changed_task END,
+       task_patches = CASE WHEN h.keeps_task THEN h.task_patches END
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at AND ON_DAYS(r.scheduled_at)
+RETURNING r.job_id, r.scheduled_at
 """
-
-REDRIVE = _AGAIN.format(
-    statuses="'failed'",
-    needs_admission="j.overlap <> 'allow'",
-    account=accounts.appended(accounts.again("redrive")),
-    traceback=_TRACEBACK,
-    more="",
-)
-
-# The same for a backfill. Its runs do not count for the overlap policy. A run that had succeeded gets another
-# idempotency key, because its target would refuse the old one.
-REPEAT = _AGAIN.format(
-    statuses="'succeeded', 'failed', 'cancelled', 'skipped'",
-    needs_admission="false",
-    account=accounts.appended(accounts.again("backfill")),
-    traceback=_TRACEBACK,
-    more=""",
-       origin = 'backfill', tier = 'batch', cancel_requested = false, deaths = NULL, upstreams = NULL,
-       repeats = CASE WHEN h.status = 'succeeded' THEN coalesce(h.repeats, 0) + 1 ELSE h.repeats END""",
-)

@@ -33,14 +33,17 @@ SELECT 1 FROM run
 """
 
 # Index: upstream_waits_pkey, runs_pkey. Locks in the order of the scheduled times, like `waits.settle`.
-CHANGE = """
+# A wait does not end during a pause, and begins again at the resume.
+CHANGE = f"""
 WITH waiting AS MATERIALIZED (
-    SELECT w.scheduled_at, r.created_at FROM upstream_waits w JOIN runs r USING (partition_id, job_id, scheduled_at)
-    WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s AND ON_DAYS(r.scheduled_at)
-    ORDER BY w.scheduled_at FOR UPDATE OF w
+    SELECT scheduled_at FROM upstream_waits WHERE partition_id = %(partition)s AND job_id = %(job)s
+    ORDER BY scheduled_at FOR UPDATE
 ), changed AS (
     UPDATE upstream_waits w
-    SET names = %(names)s, any_outcome = %(any_outcome)s, give_up_at = k.created_at + %(wait)s, look_at = clock_timestamp()
+    SET names = %(names)s, any_outcome = %(any_outcome)s, look_at = clock_timestamp(),
+        give_up_at = CASE WHEN %(is_paused)s THEN {HELD_UNTIL_SQL}
+                          WHEN w.give_up_at = {HELD_UNTIL_SQL} THEN clock_timestamp() + %(wait)s
+                          ELSE w.give_up_at - %(old_wait)s + %(wait)s END
     FROM waiting k WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s AND w.scheduled_at = k.scheduled_at
 )
 UPDATE runs r SET upstreams = %(upstreams)s FROM waiting k

@@ -14,8 +14,8 @@ still wait for a concurrency limit of its team: then its status is `scheduled`.
 Under `skip`, a scheduled time is dropped only for runs that had begun when it was due. Behind a run that is late
 itself it waits, so that after an outage the catch-up policy decides (`store/attempts/overdue.py`).
 
-A repair (a redrive, or a new run of a workflow) waits for its turn under every policy. It is never skipped or
-replaced, replaces no other run, and takes no place in the queue.
+A requested run (`store/runs/requested_runs.py`) waits for its turn under every policy. It is never skipped or
+replaced, replaces no other run, and takes no place in the queue. A scheduled run waits behind it under every policy.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
 from tocsin.model.job import After
-from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_repairs
+from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_requested
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
 from tocsin.store.schema import live_runs
 from tocsin.store.shards.connections import named_rows
@@ -44,7 +44,8 @@ from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
 
 JobKey = tuple[int, UUID]
-MAX_LATE_RUNS = 1000  # waiting runs of a job with the policy `skip`
+MAX_LATE_RUNS = 1000  # runs that wait although their job's policy has no room for them
+HANGING = timedelta(hours=1)  # a run that is skipped for one of this age is notified
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +82,15 @@ class _Candidate:
     scheduled_at: datetime
     status: str | None
     fire_at: datetime | None = None  # of the trigger of an existing run
-    is_repair: bool = False
+    is_requested: bool = False
+    is_scheduled: bool = True  # the schedule has created it
     jitter_us: int = 0  # of the trigger of a new run
 
 
 class _Live(NamedTuple):
-    """Runs of a job that its overlap policy counts."""
+    """Runs of a job that its overlap policy counts. Only the first field includes requested runs."""
 
+    active_requested: int = 0
     active: int = 0
     waiting: int = 0
     newest: datetime | None = None
@@ -137,9 +140,9 @@ def fire_with_overlap_policy(
             continue
         if trigger.kind == TriggerKind.RUN:
             removed.append(trigger)
-            status, is_repair = states.get((*key, trigger.scheduled_at), (None, False))
+            status, *flags = states.get((*key, trigger.scheduled_at), (None,))
             if status in (RunStatus.SCHEDULED, RunStatus.WAITING):
-                candidates[key].append(_Candidate(trigger.scheduled_at, status, trigger.fire_at, is_repair))
+                candidates[key].append(_Candidate(trigger.scheduled_at, status, trigger.fire_at, *flags))
             continue
         plan = prepared.get((trigger.spec_id or 0, trigger.scheduled_at, trigger.jitter_us))
         if trigger.job_version != job.version or not job.active:
@@ -219,13 +222,13 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
 
 def _run_states(
     conn: Connection, triggers: Sequence[_Trigger]
-) -> dict[tuple[int, UUID, datetime], tuple[str, bool]]:
-    """Return the status of each run, and whether it is a repair."""
+) -> dict[tuple[int, UUID, datetime], Sequence[Any]]:
+    """Return the status of each run, whether it is requested, and whether the schedule has created it."""
     if not triggers:
         return {}
     keys = ([t.partition for t in triggers], [t.job_id for t in triggers], [t.scheduled_at for t in triggers])
     rows = conn.execute(Days.of(keys[2]).bind(sql.READ_RUNS), keys)
-    return {(p, j, at): (status, is_repair) for p, j, at, status, is_repair in rows}
+    return {(p, j, at): state for p, j, at, *state in rows}
 
 
 def _move(
@@ -275,10 +278,10 @@ def _replace(
         key: max(regular, key=lambda run: run.scheduled_at)
         for key, runs in candidates.items()
         if jobs[key].limit.overlap is Overlap.CANCEL_RUNNING
-        and (regular := [run for run in runs if not run.is_repair])
+        and (regular := [run for run in runs if not run.is_requested])
     }
     live = _live(conn, newest_runs)
-    full = [key for key in newest_runs if sum(live.get(key, _Live())[:2]) >= jobs[key].limit.max_running]
+    full = [key for key, runs in live.items() if runs.active + runs.waiting >= jobs[key].limit.max_running]
     if not full:
         return
     keys = {"partitions": [p for p, _ in full], "jobs": [j for _, j in full]}
@@ -322,15 +325,18 @@ def _admit(
     new: list[tuple[Any, ...]] = []
     old: list[tuple[Any, ...]] = []
     overflowing: list[JobKey] = []
+    dropped: list[tuple[Any, ...]] = []
     for key, runs in candidates.items():
         job, counts = jobs[key], live.get(key, _Live())
-        is_full = job.limit.overlap is Overlap.SKIP and counts.waiting >= MAX_LATE_RUNS
+        is_full = counts.waiting >= max(MAX_LATE_RUNS, job.limit.queue_size)
         for candidate, verdict in _verdicts(job.limit, counts, runs):
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
                 status, reason = RunStatus.SCHEDULED, "limit"
                 awaiting_permit.append((*key, candidate.scheduled_at, job.limit_key))
             row = (*key, candidate.scheduled_at, str(status), reason)
+            if _is_notified(job.limit, counts, verdict, now):
+                dropped.append(row[:3])
             if candidate.status is None:
                 new.append((*row, job.version, job.tier, job.task_kind, candidate.jitter_us))
                 overflowing += [key] if is_full and status is RunStatus.WAITING else []
@@ -346,13 +352,14 @@ def _admit(
         for row in named_rows(conn, statement, {**columns, "now": now}):
             _count(row, jobs, result)
     result.skipped += _drop_oldest(conn, overflowing, now)
+    if dropped:
+        conn.execute(sql.REPORT_SKIPPED, (now, *map(list, zip(*dropped, strict=True))))
     if awaiting_permit:
-        conn.execute(
-            sql.QUEUE_FOR_PERMITS, tuple(list(column) for column in zip(*awaiting_permit, strict=True))
-        )
+        conn.execute(sql.QUEUE_FOR_PERMITS, [*map(list, zip(*awaiting_permit, strict=True))])
         result.awaiting_permit = len(awaiting_permit)
 
 
+_DROPPED = (Admission.OVERLAP, Admission.QUEUE_FULL)
 _NAMES = ("partitions", "jobs", "scheduled_times", "statuses", "reasons")
 
 
@@ -361,25 +368,34 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     # Released runs go before new ones, unless the newest run replaces the others.
     replaces = limit.overlap is Overlap.CANCEL_RUNNING
     runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
-    regular, repairs = ([run for run in runs if run.is_repair is is_repair] for is_repair in (False, True))
+    regular, requested = ([run for run in runs if run.is_requested is value] for value in (False, True))
     is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
     waits = [run.status == RunStatus.WAITING for run in regular]
-    verdicts = admit(limit, live.active, live.waiting, waits, is_overtaken=is_overtaken)
+    active = live.active + live.active_requested
+    verdicts = admit(limit, active, live.waiting, waits, is_overtaken=is_overtaken)
     verdicts = [
-        Admission.WAITING
-        if verdict is Admission.OVERLAP and _is_behind_late_run(limit, live, run)
-        else verdict
+        Admission.WAITING if _waits_instead(limit, live, run, verdict) else verdict
         for run, verdict in zip(regular, verdicts, strict=True)
     ]
-    active = live.active + verdicts.count(Admission.QUEUED)
-    verdicts += admit_repairs(limit, active, len(repairs))
-    return zip([*regular, *repairs], verdicts, strict=True)
+    verdicts += admit_requested(limit, active + verdicts.count(Admission.QUEUED), len(requested))
+    return zip([*regular, *requested], verdicts, strict=True)
 
 
-def _is_behind_late_run(limit: Limit, live: _Live, run: _Candidate) -> bool:
-    """Return whether this is a new scheduled run for which there was room when it was due."""
+def _waits_instead(limit: Limit, live: _Live, run: _Candidate, verdict: Admission) -> bool:
+    """Return whether a scheduled run is not skipped, because it lacks room only for a requested or a late run."""
+    if verdict not in _DROPPED or not run.is_scheduled:
+        return False
+    if live.active_requested and live.active < limit.max_running:
+        return True
     due_at = run.scheduled_at + timedelta(microseconds=run.jitter_us)
-    return run.status is None and sum(start <= due_at for start in live.start_times) < limit.max_running
+    had_room = sum(start <= due_at for start in live.start_times) < limit.max_running
+    return verdict is Admission.OVERLAP and run.status is None and had_room
+
+
+def _is_notified(limit: Limit, live: _Live, verdict: Admission, now: datetime) -> bool:
+    """Return whether a run is dropped in a way that its policy does not intend: by a full queue, or a hanging run."""
+    is_hanging = any(start <= now - HANGING for start in live.start_times)
+    return verdict in _DROPPED and (limit.overlap is Overlap.QUEUE or is_hanging)
 
 
 def _drop_oldest(conn: Connection, keys: Sequence[JobKey], now: datetime) -> int:

@@ -5,7 +5,7 @@ Parameters are named; `now` is the database's time. Triggers before `since` are 
 """
 
 from tocsin.store.run_sql import accounts
-from tocsin.store.run_sql.overlap_queue import REPEATS_FAILURE
+from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
 from tocsin.store.run_sql.routing import LIMIT_KEY
 from tocsin.store.transitions.creation import ADVANCE_TRIGGER
 
@@ -76,28 +76,36 @@ FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
 """
 
-# Index: runs_limited. Cost: the live runs of these jobs, bounded by max_running, queue_limit and the repairs.
-# Returns the number of active runs; and without repairs, that of waiting runs and the scheduled time of the newest run;
-# and the start times of the runs that have begun.
+_IS_ACTIVE = "(r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))"
+# Index: runs_limited. Cost: the live runs of these jobs, bounded by max_running, queue_limit and the requested runs.
+# Returns the columns of `overlap_firing._Live`.
 COUNT_LIVE = f"""
-SELECT r.partition_id, r.job_id,
-       count(*) FILTER (WHERE r.status IN ('queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0)),
-       count(*) FILTER (WHERE r.status = 'waiting' AND NOT {REPEATS_FAILURE}),
-       max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT {REPEATS_FAILURE}),
-       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN}), '{{}}')
+SELECT r.partition_id, r.job_id, count(*) FILTER (WHERE {_IS_ACTIVE} AND is_requested),
+       count(*) FILTER (WHERE {_IS_ACTIVE} AND NOT is_requested),
+       count(*) FILTER (WHERE r.status = 'waiting' AND NOT is_requested),
+       max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT is_requested),
+       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}')
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
+CROSS JOIN LATERAL (SELECT {IS_REQUESTED}) AS kind (is_requested)
 WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
 GROUP BY 1, 2
 """
 
 READ_RUNS = f"""
-SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, {REPEATS_FAILURE}
+SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, {IS_REQUESTED}, r.origin = 'schedule'
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 JOIN runs r USING (partition_id, job_id, scheduled_at)
 WHERE ON_DAYS(r.scheduled_at) AND r.reason IS DISTINCT FROM 'job_paused'
 """
 
+# Index: jobs_pkey. For runs that were skipped `now`; `store/notifications/events.py` reads the rows.
+REPORT_SKIPPED = """
+INSERT INTO job_events (partition_id, job_id, scheduled_at, source, namespace, created_at)
+SELECT partition_id, job_id, scheduled_at, 'skip', namespace, %s
+FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+JOIN jobs USING (partition_id, job_id) WHERE extras ? 'notify' ON CONFLICT DO NOTHING
+"""
 
 NOTIFY_CANCEL = "SELECT pg_notify('tocsin_cancel', run) FROM unnest(%s::text[]) AS run"
 

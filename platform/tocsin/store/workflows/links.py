@@ -190,9 +190,7 @@ def _start(conn: Connection, link: Link, request: Request) -> tuple[RunKey, bool
     )
     delay = timedelta(seconds=start.delay_sec)
     try:
-        key, running_function = starting.start(
-            conn, job_of(start, name), link.namespace, policy, timedelta(0), delay
-        )
+        key, running_function = starting.start(conn, job_of(start, name), link.namespace, policy, delay)
     except ConflictError as error:
         holder = lookup.named_run(conn, name, link.namespace)
         row = holder and conn.exec_driver_sql(_STARTER, run_arguments(holder)).first()

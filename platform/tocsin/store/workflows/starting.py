@@ -55,7 +55,6 @@ def start(
     doc: JobDocument,
     namespace: str,
     id_policy: IdPolicy,
-    retention: timedelta,
     delay: timedelta = timedelta(0),
 ) -> tuple[RunKey, str | None]:
     """Start the workflow; return its run, and its function if it was already running.
@@ -69,7 +68,7 @@ def start(
         job = jobs.get(conn, ref)
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
-        return _start_run(conn, ref, doc, retention, delay, start_key), None
+        return _start_run(conn, ref, doc, delay, start_key), None
     is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job.job_id)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], job.document["task"]["workflow"]["name"]
@@ -93,21 +92,20 @@ def start(
         earlier_starts.keep_call(conn, last[0], job.document["task"], document["task"])
     of_job = (workflow_jobs.c.partition_id == ref.partition, workflow_jobs.c.job_id == job.job_id)
     conn.execute(update(workflow_jobs).where(*of_job).values(created_at=database_now(conn)))
-    return _start_run(conn, ref, doc, retention, delay, start_key), None
+    return _start_run(conn, ref, doc, delay, start_key), None
 
 
 def _start_run(
     conn: Connection,
     ref: JobRef,
     doc: JobDocument,
-    retention: timedelta,
     delay: timedelta,
     start_key: str | None,
 ) -> RunKey:
     """Insert the run, which is due after the delay, or waits in the queue of its concurrency limit."""
     limit_key = doc.limit_key and f"{ref.namespace}/{doc.limit_key}"
     dispatch = manual.Dispatch(None if delay else direct_queue(doc), delay, limit_key)
-    key = manual.start(conn, ref, retention=retention, dispatch=dispatch)
+    key = manual.start(conn, ref, dispatch=dispatch)
     if start_key:
         conn.exec_driver_sql(details.SET_START_KEY, run_arguments(key) | {"start_key": start_key})
     return key

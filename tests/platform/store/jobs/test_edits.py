@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from tests.platform.store.jobs.conftest import RETENTION, Store
+from tests.platform.store.jobs.conftest import Store
 from tests.support.patience import PATIENCE
 from tocsin.errors import ConflictError, NotFoundError, ShardUnavailableError, StaleVersionError, TocsinError
 from tocsin.store import jobs
@@ -49,7 +49,7 @@ def test_no_manual_run_without_its_trigger(store: Store, fault: str) -> None:
     store.create()
     store.db.execute(fault)
     with pytest.raises((DBAPIError, ShardUnavailableError)):
-        store.run(lambda conn: manual.start(conn, store.ref(), retention=RETENTION))
+        store.run(lambda conn: manual.start(conn, store.ref()))
     assert store.rows("SELECT count(*) FROM runs") == [(0,)]
 
 
@@ -203,7 +203,7 @@ def test_trigger_created_behind_the_lock_restarts_the_edit(
 def test_cancel_and_finish_do_not_lose_a_retry(store: Store) -> None:
     """A run that became `scheduled` with a trigger behind the lock is cancelled with that trigger."""
     store.create()
-    key = store.run(lambda conn: manual.start(conn, store.ref(), retention=RETENTION))
+    key = store.run(lambda conn: manual.start(conn, store.ref()))
     done = store.run(lambda conn: cancellation.cancel(conn, key))
     assert (done.ended, done.requested) == (1, 0)
     assert store.triggers() == []
@@ -214,7 +214,7 @@ def test_delete_leaves_no_run_to_be_started(store: Store) -> None:
 
     def start(_: int) -> str:
         try:
-            store.run(lambda conn: manual.start(conn, ref, retention=RETENTION))
+            store.run(lambda conn: manual.start(conn, ref))
         except TocsinError as error:
             return error.code
         return "made"
@@ -237,7 +237,7 @@ def test_run_waits_for_a_delete_that_has_begun(store: Store) -> None:
     store.create()
     with psycopg.connect(store.shard.dsn) as other, ThreadPoolExecutor(1) as pool:
         other.execute("UPDATE jobs SET deleted_at = clock_timestamp()")
-        starting = pool.submit(store.run, lambda conn: manual.start(conn, store.ref(), retention=RETENTION))
+        starting = pool.submit(store.run, lambda conn: manual.start(conn, store.ref()))
         while not store.rows("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'"):
             assert not starting.done()
         other.commit()

@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from tests.platform.store.jobs.conftest import RETENTION, Store
+from tests.platform.store.jobs.conftest import Store
 from tocsin.ids import PARTITIONS, parse_run_id
 from tocsin.store.edits import job_edits
 from tocsin.store.runs import cancellation, manual
@@ -27,7 +27,7 @@ def statuses(store: Store) -> list[str]:
 
 
 def start(store: Store) -> str:
-    return str(store.run(lambda conn: manual.start(conn, store.ref(), retention=RETENTION)))
+    return str(store.run(lambda conn: manual.start(conn, store.ref())))
 
 
 def test_created_job_fires(store: Store) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from functools import partial
 
 import pytest
@@ -15,14 +14,12 @@ from tocsin.store.jobs import parse_ref
 from tocsin.store.runs import manual
 
 JOB = parse_ref("name:nightly", "default")
-start = partial(manual.start, ref=JOB, retention=timedelta(days=30))
+start = partial(manual.start, ref=JOB)
 
 
-def test_scheduled_time_gets_one_run_and_one_trigger(table: Table, database_url: str) -> None:
+def test_run_is_stored_with_its_trigger(table: Table, database_url: str) -> None:
     table.job(name="nightly")
     key = as_api(database_url, start)
-    with pytest.raises(ConflictError, match="already has this scheduled time"):
-        as_api(database_url, start, scheduled_at=key.scheduled_at)
     assert (table.read(key, "status, attempt"), table.triggers(key)) == (
         ("scheduled", 0),
         [("run", 1, False)],

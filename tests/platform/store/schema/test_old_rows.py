@@ -54,7 +54,7 @@ class Store:
 
     def start(self, ref: JobRef, conn: Any = None) -> None:
         with engine_for(self.url).begin() as own:
-            manual.start(conn or own, ref, retention=timedelta(days=30))
+            manual.start(conn or own, ref)
 
     def maintain(self) -> None:
         maintenance = Retention([], self.settings)

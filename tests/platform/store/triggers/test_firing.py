@@ -340,6 +340,9 @@ def test_overlap_policy_applies_in_a_batch_with_other_jobs(bench: Bench) -> None
     for job in (plain, skipping):
         _insert_run(bench, job, at + MINUTE, "scheduled", attempt=0)
         _run_trigger(bench, job, at + MINUTE, attempt=1)
+    bench.conn.execute(
+        "UPDATE runs SET created_at = scheduled_at"
+    )  # otherwise their times count as requested
     for name in ("runs", "triggers"):
         bench.conn.execute(f"UPDATE {name} SET limited = true WHERE job_id = %s", (skipping,))
     fire_all(bench)

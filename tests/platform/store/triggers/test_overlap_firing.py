@@ -123,9 +123,9 @@ def test_manual_run_obeys_the_policy_of_its_job(bench: Bench) -> None:
     fire_at(bench, job, base)
     manual = bench.now()
     bench.conn.execute(
-        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, limited)"
-        " VALUES (%s, %s, %s, 'scheduled', 'manual', 1, 'default', 'http', true)",
-        (partition_of(job), job, manual),
+        "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind, limited,"
+        " created_at) VALUES (%s, %s, %s, 'scheduled', 'manual', 1, 'default', 'http', true, %s)",
+        (partition_of(job), job, manual, manual),
     )
     bench.conn.execute(
         "INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, limited)"
