@@ -84,11 +84,10 @@ def test_repairs_wait_for_their_turn(tocsin: Deployment, policy: Any) -> None:
     tocsin.request("POST", "/dead-letters/redrive", {"filter": {"job": "name:a"}, "expect": 4})
     tocsin.settle()
     tocsin.at(START + 4 * HOUR)
-    newest = "skipped" if policy == "skip" else "waiting"
-    assert tocsin.statuses("a") == ["running", "waiting", "waiting", "waiting", newest]
+    assert tocsin.statuses("a") == ["running", *["waiting"] * 4]
     tocsin.behaviour["a"] = "succeed"
     tocsin.settle()
-    assert tocsin.statuses("a") == [*["succeeded"] * 4, "skipped" if policy == "skip" else "succeeded"]
+    assert tocsin.statuses("a") == ["succeeded"] * 5
 
 
 @pytest.mark.parametrize(("policy", "second"), [("skip", "skipped"), ("queue_one", "waiting")])

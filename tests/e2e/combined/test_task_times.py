@@ -103,13 +103,14 @@ def test_retry_keeps_its_time_or_warns(tocsin: Deployment) -> None:
     first = tocsin.run_id("a", START)
     kept = retry(retry(first, keepTime=True)["runId"], keepTime=True)
     assert kept["keptTime"] == "2027-03-01T00:00:00.000000Z"
-    assert not kept.get("warnings")
+    assert [warning["code"] for warning in kept["warnings"]] == ["time_not_repaired"]
     assert not retry(first, keepTime=False).get("warnings")
     assert retry(first)["warnings"][0]["code"] == "time_not_kept"
     assert arguments(tocsin) == ["2027-02-28"] * 3 + ["2027-03-01"] * 2
 
     batch = {"action": "retry", "runs": [first]}
-    assert not tocsin.request("POST", "/runs/batch", batch | {"keepTime": True}).get("warnings")
+    (warning,) = tocsin.request("POST", "/runs/batch", batch | {"keepTime": True})["warnings"]
+    assert warning["code"] == "time_not_repaired"
     assert arguments(tocsin)[5:] == ["2027-02-28"]
     assert tocsin.request("POST", "/runs/batch", batch)["warnings"][0]["code"] == "time_not_kept"
 

@@ -118,8 +118,11 @@ def test_deletion_cancels_unbegun_runs_and_leaves_the_others_in_reach(
     running = tocsin.run_id("a", START)
     response = tocsin.request("POST", path, body)
     assert warnings_of(response) == {"runs_continue": f"1 run of a is still running: {running}"}
-    assert [run["runId"] for run in tocsin.request("GET", "/runs", name="a")["items"]] == [running]
-    assert tocsin.request("GET", "/runs/summary", name="a", by="status")["count"] == 1
+    assert len(tocsin.request("GET", "/runs", name="a")["items"]) == 3
+    assert tocsin.request("GET", "/runs/summary", name="a", by="status")["count"] == 3
+    assert [run["runId"] for run in tocsin.request("GET", "/runs", name="a", status="running")["items"]] == [
+        running
+    ]
     tocsin.request("DELETE", job_path if concurrency == KEY else "/jobs/name:a", runs="cancel")
     tocsin.settle()
     reasons = [run["reason"] for run in tocsin.request("GET", f"{job_path}/runs")["items"]]
