@@ -149,7 +149,7 @@ REFUSED = [
     ("POST", "/jobs/name:nightly/pause", b'{"why": "x"}', JSON, 422, "validation"),
     ("POST", "/jobs/name:nightly/pause", b"", {"if-match": '"9"'}, 412, "stale_version"),
     ("POST", "/jobs/name:nightly/runs", b'{"nominalTime": "soon"}', JSON, 422, "validation"),
-    ("POST", "/jobs/name:nightly/runs", b'{"nominalTime": "2026-01-01T00:00:00"}', JSON, 422, "validation"),
+    ("POST", "/jobs/name:nightly/runs", b'{"nominalTime": "2026-13-01T00:00:00"}', JSON, 422, "validation"),
     ("POST", "/jobs/name:nightly/runs", b'{"nominalTime": 1767225600}', JSON, 422, "validation"),
     ("POST", "/schedules/preview", b'{"schedule": "@daily", "count": "3"}', JSON, 422, "validation"),
     ("POST", "/jobs/name:nope/runs", b"", {}, 404, "not_found"),

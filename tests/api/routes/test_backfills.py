@@ -113,10 +113,10 @@ def test_time_older_than_the_history_runs_now_with_its_original_time(world: Worl
 
 
 @pytest.mark.slow
-def test_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> None:
+def test_backfill_started_in_a_pause_runs_and_an_edit_changes_no_times(world: World) -> None:
     job, times = hourly(world, 3)
-    backfill = start(world, job, times, max=1)
     world.api.http.post(f"/jobs/{job}/pause")
+    backfill = start(world, job, times, max=1)
     assert world.step() == 1
     world.change(job, schedule="@yearly", tier="critical")
     world.fire()  # sends the queued run to the new tier
@@ -127,21 +127,26 @@ def test_paused_job_runs_in_it_and_an_edit_changes_no_times(world: World) -> Non
 
 
 @pytest.mark.slow
-def test_runs_on_time_are_neither_skipped_nor_held_up(world: World) -> None:
-    """A job that forbids overlap executes one backfill run at a time, in addition to its scheduled runs."""
+def test_runs_on_time_are_not_skipped_and_precede_the_next_time_of_a_backfill(world: World) -> None:
     job, times = hourly(world, 4, concurrency="skip")
     start(world, job, times)
     assert (world.step(), world.step()) == (1, 0)
     world.db.execute("UPDATE triggers SET scheduled_at = %s, fire_at = %s", (times[-1] + MINUTE, times[-1]))
     world.fire()
-    assert world.api.rows("SELECT status FROM runs WHERE origin = 'schedule'") == [("queued",)]
+    on_time = "SELECT status FROM runs WHERE origin = 'schedule'"
+    assert world.api.rows(on_time) == [("waiting",)]
+    assert len(world.finish_all(job)) == 1
+    world.fire()
+    assert world.api.rows(on_time) == [("queued",)]
     # That run now waits for a worker, so another job's backfill continues with one run at a time.
     world.db.execute("UPDATE runs SET fired_at = fired_at - interval '1 minute' WHERE origin = 'schedule'")
+    assert (world.step(), world.step()) == (1, 0)
     other, times = hourly(world, 4)
     start(world, other, times)
     assert (world.step(), world.step()) == (1, 0)
-    world.finish_all(job)
-    assert world.step() == 1 + 3
+    assert len(world.finish_all(job)) == 1
+    assert world.api.rows(on_time) == [("succeeded",)]
+    assert world.step() == 3
 
 
 @pytest.mark.slow

@@ -36,7 +36,7 @@ def test_backfill_from_its_plan_to_its_end(api: ApiStub, cli: Cli) -> None:
     id_ = f"bf_{'0' * 32}"
     planned = {
         "backfillId": None, "jobName": "nightly-close", "state": None, "reason": None, "total": 5, "succeeded": 0,
-        "failed": 0, "running": 0, "estimateSec": 240.0, "createdAt": None,
+        "failed": 0, "running": 0, "estimateSec": 240.0, "createdAt": None, "again": "none",
         "outcomes": {"succeeded": 64, "never": 5, "failed": 3},
         "times": [{"nominalTime": "2026-03-20T01:00:00Z", "localTime": "2026-03-20T02:00:00+01:00", "status": None}],
     }  # fmt: skip

@@ -70,12 +70,17 @@ def test_each_crontab_entry_has_one_row_and_its_times(run_import):
                 elif re.match(r'\s*[0-9*@"]', line):
                     entries[f"{file}:{number}"] = " ".join(line.split()[: 1 if line[0] == "@" else 5]), zone
         report = import_all(run_import, source)
-        assert [row["entry"] for row in report.rows] == list(entries)
-        assert report.code == 1
-        for row, job in zip([row for row in report.rows if row["job"]], report.jobs, strict=True):
-            check_times(job.schedule, *entries[row["entry"]])
-        results.update("job" if row["job"] else row["result"] for row in report.rows)
-    assert results == {"job": 85, "refused": 6}
+        jobs = iter(report.jobs)
+        rows = [(row, row["job"] and next(jobs)) for row in report.rows]
+        entry_rows = [(row, job) for row, job in rows if not (job and job.task.notice)]
+        assert [row["entry"] for row, _ in entry_rows] == list(entries)
+        assert (report.code, list(jobs)) == (1, [])
+        for row, job in entry_rows:
+            if job:
+                check_times(job.schedule, *entries[row["entry"]])
+        results.update("job" if job else row["result"] for row, job in entry_rows)
+        results["channel"] += len(rows) - len(entry_rows)
+    assert results == {"job": 85, "refused": 6, "channel": 1}
 
 
 @pytest.mark.slow

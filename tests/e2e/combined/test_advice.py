@@ -40,10 +40,10 @@ class Terminal(ApiStub):
         self.tocsin.settle()
         return printed
 
-    def follow(self, text: str, words: str, options: str = "") -> None:
+    def follow(self, text: str, words: str, options: str = "") -> str:
         """Execute the command in a text that begins with these words."""
         (command,) = set(re.findall(f"tocsin ({words}[^`\n]*)", text))
-        self.type(f"{command} {options}")
+        return self.type(f"{command} {options}")
 
 
 @pytest.fixture
@@ -190,3 +190,58 @@ def test_repeated_run_does_not_report_its_earlier_failure(tocsin, terminal) -> N
     tocsin.job("sync", DAILY, "fail")
     tocsin.at(START)
     assert "failed" not in terminal.type("job run sync --for 2027-03-01 --again --wait --timeout 0.1s", 8)
+
+
+@pytest.mark.parametrize(("command", "code"), [("run why RUN", 0), ("run start-now RUN", 5), ("why sync", 0)])
+def test_advice_starts_a_run_that_a_pause_holds(tocsin, terminal, command: str, code: int) -> None:
+    tocsin.job("sync", DAILY)
+    tocsin.has_worker = False
+    tocsin.at(START)
+    terminal.type("job pause sync")
+    tocsin.has_worker = True
+    terminal.follow(terminal.type(command.replace("RUN", tocsin.run_id("sync", START)), code), "job resume")
+    assert tocsin.statuses("sync") == ["succeeded"]
+
+
+def test_advice_ends_a_backoff(tocsin, terminal) -> None:
+    tocsin.job("sync", DAILY, "flaky", retryPolicy={"initial": "1h", "max": "1h"})
+    tocsin.at(START)
+    terminal.follow(terminal.type(f"run why {tocsin.run_id('sync', START)}"), "run start-now")
+    assert tocsin.statuses("sync") == ["succeeded"]
+
+
+def test_advice_continues_a_backfill_that_a_pause_holds(tocsin, terminal) -> None:
+    tocsin.job("sync", DAILY)
+    tocsin.has_worker = False
+    printed = terminal.type("backfill start sync --from 2027-02-26 --to 2027-02-28")
+    terminal.type("job pause sync")
+    tocsin.has_worker = True
+    terminal.follow(
+        terminal.type(f"backfill resume {re.findall('bf_[0-9a-f]+', printed)[0]}", 5), "job resume"
+    )
+    assert [claim.scheduled_at for claim in tocsin.calls] == [START - days * DAY for days in (3, 2, 1)]
+
+
+def test_advice_of_a_deletion_lists_and_cancels_the_runs(tocsin, terminal) -> None:
+    tocsin.job("sync", DAILY, "flaky", retryPolicy={"initial": "1h", "max": "1h"})
+    tocsin.at(START)
+    printed = terminal.type("job delete sync --yes")
+    terminal.follow(printed, "run cancel", "--yes")
+    assert "cancelled" in terminal.follow(printed, "run list")
+
+
+def test_advice_watches_a_run_to_its_end(tocsin, terminal) -> None:
+    tocsin.job("sync", DAILY)
+    printed = terminal.type("job run sync --for 2027-02-28 --wait --timeout 0.1s", 8)
+    assert "succeeded" in terminal.follow(printed, "run watch")
+
+
+def test_advice_runs_the_task_that_has_replaced_a_failed_workflow(tocsin, terminal) -> None:
+    tocsin.job("sync", DAILY, "fail", task=WORKFLOW)
+    tocsin.at(START)
+    tocsin.on("sync", "PATCH", body={"task": {"workflow": None, "http": {"url": "http://sync.example.com/"}}})
+    tocsin.behaviour["sync"] = "succeed"
+    printed = terminal.type(f"workflow reset {tocsin.run_id('sync', START)}", 5)
+    terminal.follow(printed, "failure retry", "--yes")
+    assert "http" in tocsin.calls[-1].task
+    assert has_succeeded(tocsin)

@@ -42,8 +42,8 @@ WITH waiting AS MATERIALIZED (
     UPDATE upstream_waits w
     SET names = %(names)s, any_outcome = %(any_outcome)s, look_at = clock_timestamp(),
         give_up_at = CASE WHEN %(is_paused)s THEN {HELD_UNTIL_SQL}
-                          WHEN w.give_up_at = {HELD_UNTIL_SQL} THEN clock_timestamp() + %(wait)s
-                          ELSE w.give_up_at - %(old_wait)s + %(wait)s END
+                          WHEN w.give_up_at = {HELD_UNTIL_SQL} THEN clock_timestamp() + %(wait)s::interval
+                          ELSE w.give_up_at - %(old_wait)s::interval + %(wait)s::interval END
     FROM waiting k WHERE w.partition_id = %(partition)s AND w.job_id = %(job)s AND w.scheduled_at = k.scheduled_at
 )
 UPDATE runs r SET upstreams = %(upstreams)s FROM waiting k
