@@ -71,7 +71,7 @@ def test_dead_runs_are_chosen_by_filter_with_their_number(api: ApiStub, cli: Cli
     shown = cli("dead", "list", "--job", "nightly-close", "--since", "2h", api=api)
     assert (
         " ".join(shown.out.splitlines()[1].split()[1:])
-        == "nightly-close 1h ago (21:30 UTC) 3 it took too long"
+        == "nightly-close 1h ago (21:30 UTC) 3 it took too long 21h ago (01:30 UTC)"
     )
     (since,) = parse_qs(api.sent("GET")[0].query)["from"]
     assert timedelta(hours=2) <= now() - datetime.fromisoformat(since) < timedelta(hours=3)
