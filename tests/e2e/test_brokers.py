@@ -69,6 +69,7 @@ def platform_and_node(
         yield platform, rabbitmq_node, rabbitmq_vhost
 
 
+@pytest.mark.long
 def test_run_whose_message_was_delivered_too_often_is_published_again(
     platform_and_node: tuple[Platform, RabbitNode, str], receiver: Receiver
 ) -> None:

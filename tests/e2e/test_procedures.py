@@ -143,6 +143,7 @@ def test_new_shard_and_then_a_new_first_database(
     installation.judge()
 
 
+@pytest.mark.long
 def test_more_queues_and_then_fewer(database_url: str, rabbitmq_vhost: str, receiver: Receiver) -> None:
     with Platform(database_url, rabbitmq_vhost) as platform:
         installation = Installation(platform, receiver)

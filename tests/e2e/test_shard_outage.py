@@ -37,6 +37,7 @@ def test_shard_that_is_away_costs_the_other_nothing(
         assert "shard_failed shard=0-511" not in node.text()
 
 
+@pytest.mark.long
 def test_node_starts_without_one_of_its_shards(
     tmp_path: Path, rabbitmq_vhost: str, receiver: Receiver
 ) -> None:

@@ -83,6 +83,7 @@ def test_each_missing_step_of_a_role_without_rights_is_named(new_database, comma
 
 
 @pytest.mark.slow
+@pytest.mark.ci_cases("True")
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_own_schema_next_to_an_application(
     is_pooled: bool, new_database, private_broker, receiver, command, request

@@ -46,6 +46,7 @@ def test_signal_while_a_lock_is_held_stops_the_process(platform: Platform, progr
         assert process.wait() == 0, process.text()
 
 
+@pytest.mark.long
 def test_node_stops_while_its_shard_is_locked(platform: Platform) -> None:
     node = platform.node()
     with platform.database.transaction():

@@ -226,6 +226,7 @@ def test_unreachable_service_is_reported(harness: Harness) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.ci_cases("postgres-0", "postgres-1", "zookeeper-0", "zookeeper-1")
 @pytest.mark.parametrize("seed", range(6))
 def test_no_partition_is_ever_held_twice(harness: Harness, seed: int) -> None:
     chance = random.Random(seed)

@@ -239,6 +239,7 @@ def test_return_without_a_node_fails(own_shop: Shop):
 
 
 @pytest.mark.slow
+@pytest.mark.ci_cases("redis")
 def test_return_hands_all_tasks_to_celery_and_retention_empties_the_tables(own_shop: Shop):
     shop = own_shop
     task_ids = [shop.app.send_task("same", countdown=DAY).id for _ in range(30)]

@@ -54,6 +54,7 @@ def unreachable(databases, url: str):
 
 
 @pytest.mark.slow
+@pytest.mark.ci_cases("rabbitmq")
 def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
     shop, database = own_shop, own_shop.platform.database
     task_ids, (later,) = send(shop, 20, 0.01), send(shop, 1, DAY)
@@ -181,6 +182,7 @@ def test_tasks_can_be_cancelled_during_a_memory_alarm(own_shop: Shop, rabbitmq_n
     assert runnable(shop.take(2)) == {kept: 1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "count", [pytest.param(300, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.long)]
 )

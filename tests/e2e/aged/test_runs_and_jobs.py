@@ -127,6 +127,7 @@ def test_shared_read_leaves_runs_of_further_days_to_single_reads(api: Api, jobs:
     assert all(run.is_unresolved for run in runs[:MAX_DAYS])
 
 
+@pytest.mark.long
 def test_failures_of_many_days_are_listed_and_discarded(api: Api, jobs: dict[str, str]) -> None:
     failures = all_items(api, "/dead-letters")
     in_order = sorted([*AGES, 390], key=lambda age: age % 7 * 60 + age)

@@ -78,6 +78,7 @@ def conn(tocsin: AgedDeployment) -> Any:
     return tocsin.levels._connections.to(tocsin.loop.shard)
 
 
+@pytest.mark.long
 def test_long_period_and_its_times_count_by_repairs_on_later_days(tocsin: AgedDeployment, conn: Any) -> None:
     tocsin.job("extract", DAILY, task=WORKFLOW)
     failed, repaired = [PAST[10], PAST[70]], PAST[3]
@@ -121,6 +122,7 @@ def test_last_run_is_found_long_before_the_period(tocsin: AgedDeployment) -> Non
     assert tocsin.on("manual", "GET", "/why")["nominalTime"][:10] == str(PAST[1].date())
 
 
+@pytest.mark.long
 def test_events_of_old_runs_are_reported_and_closed(tocsin: AgedDeployment, conn: Any) -> None:
     tocsin.channel("alerts")
     for name in ("waiting", "failing", "backfilled"):

@@ -34,7 +34,7 @@ def test_worker_starts_responds_and_executes(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
-@pytest.mark.ci_cases("tocsin")
+@pytest.mark.long
 def test_worker_outlives_a_restart_of_its_broker(
     celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:

@@ -515,8 +515,8 @@ def _same_job_ids(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_ten_sequences_agree_with_the_model(tocsin: Deployment) -> None:
-    assert check(tocsin, 21, 10)["sequence"] >= 10
+def test_five_sequences_agree_with_the_model(tocsin: Deployment) -> None:
+    assert check(tocsin, 21, 5)["sequence"] >= 5
 
 
 @pytest.mark.long

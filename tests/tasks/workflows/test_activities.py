@@ -173,7 +173,7 @@ def test_stuck_activities_delay_neither_later_ones_nor_the_end_of_the_worker(sho
     assert worker.terminate() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_limit_of_a_result_is_measured_before_the_codec(shop: Shop) -> None:
     shop.worker(**TROUBLES, **CODEC)
     shop.worker(**TROUBLES, **CODEC, TOCSIN_POOLS="far")

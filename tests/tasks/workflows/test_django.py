@@ -44,6 +44,7 @@ def lint(module: str, folder: Path, **env: str) -> tuple[int, str]:
 
 
 @pytest.mark.slow
+@pytest.mark.ci_cases("workflows.django_shop.settings-0-")
 @pytest.mark.parametrize(
     ("settings", "code", "text"),
     [

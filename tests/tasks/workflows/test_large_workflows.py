@@ -67,6 +67,7 @@ def test_cold_worker_continues_the_longest_history(incidents: Incidents) -> None
     print(f"\nCPU for 5,000 events: {short:.2f} s; for 50,000: {long:.2f} s; ratio {long / short:.1f}")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.long)])
 def test_fan_out_completes_across_a_restart(incidents: Incidents, items: int) -> None:
     worker = incidents.worker()

@@ -39,7 +39,7 @@ def test_caller_of_an_update_gets_its_result_from_the_run_after_a_reset(incident
     assert reply.json() == {"come": True, "result": 5, "error": None}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incidents) -> None:
     worker = incidents.worker()
     incidents.wait_for(run := incidents.start("fails_before_its_next_chapter", tag="order"))
@@ -142,7 +142,7 @@ def test_id_of_an_update_with_another_name_is_refused(incidents: Incidents) -> N
         assert incidents.answer("counter", "update", "add") == count
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_update_of_a_failed_attempt_does_not_report_success_again(incidents: Incidents) -> None:
     incidents.worker()
     incidents.start(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from itertools import cycle
 from typing import Any
 
 import pytest
@@ -207,6 +208,9 @@ def test_table_has_all_options() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.ci_cases(
+    *(f"{way}-{option}" for way, option in zip(cycle([*WAYS, "job"]), [*CHECKS] * 2, strict=False))
+)
 @pytest.mark.parametrize("option", CHECKS)
 @pytest.mark.parametrize("way", [*WAYS, "job"])
 def test_option_in_an_installation(

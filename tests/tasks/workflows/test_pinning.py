@@ -179,7 +179,7 @@ def test_rollback_takes_back_the_starts_of_a_release_whose_workers_are_gone(rele
     assert releases.finish(run) == "1"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_earlier_and_repaired_workflows_get_the_newest_release_that_fits(releases: Deployments) -> None:
     unnamed = releases.worker(TOCSIN_WORKFLOWS="workflows.released", CODE="1")
     earlier = releases.asleep("order", "earlier")

@@ -115,7 +115,7 @@ def test_messages_are_kept_and_do_not_start_a_waiting_workflow(door: Door) -> No
     assert waiting[1].result() == ["tea"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_waiting_workflow_ends_without_code_or_permit(door: Door) -> None:
     holder = door.occupy()
     for verb in ("cancel", "terminate"):

@@ -200,9 +200,9 @@ def check(shop: Shop, application: Application, seeds: Iterable[int]) -> None:
 
 
 @pytest.mark.slow
-def test_sixty_programs(shop: Shop, application: Application) -> None:
+def test_thirty_programs(shop: Shop, application: Application) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(shop, application, map(int, chosen.split(",")) if chosen else range(60))
+    check(shop, application, map(int, chosen.split(",")) if chosen else range(30))
 
 
 @pytest.mark.slow

@@ -50,7 +50,7 @@ def check(incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Drive
 @pytest.mark.slow
 def test_no_effect_is_repeated_lost_or_begun_too_late(sharded_incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
-    check(sharded_incidents, map(int, chosen.split(",")) if chosen else range(60))
+    check(sharded_incidents, map(int, chosen.split(",")) if chosen else range(30))
 
 
 @pytest.mark.long

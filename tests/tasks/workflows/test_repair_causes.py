@@ -106,7 +106,7 @@ def test_failure_in_an_earlier_run_is_repaired_by_its_retry_policy(
     assert (len(lines), len(set(lines))) == (calls, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_activity_with_one_attempt_that_timed_out_in_an_earlier_run_is_not_tried_again(
     incidents: Incidents,
 ) -> None:
@@ -154,7 +154,7 @@ def test_fallback_that_has_failed_is_continued_instead_of_the_call_before_it(inc
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incidents) -> None:
     incidents.worker()
     run = _fail(incidents, "branches_with_cleanup")

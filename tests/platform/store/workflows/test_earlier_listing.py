@@ -92,8 +92,7 @@ def _compare(old: httpx.Client, new: httpx.Client) -> None:
         assert _listed(new, parent=run).keys() == _listed(old, parent=run).keys()
 
 
-@pytest.mark.slow
-@pytest.mark.ci_cases("0")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_lists_agree_before_and_after_the_upgrade(new_database: Callable[..., str], seed: int) -> None:
     previous, database, chance = unpack("00d21a86"), new_database(migrated=False), random.Random(seed)
