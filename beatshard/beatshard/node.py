@@ -29,6 +29,7 @@ from beatshard.coordination.postgres import PostgresCoordinator
 from beatshard.coordination.withdrawal import Withdrawal
 from beatshard.delayed.control_listener import ControlListener
 from beatshard.delayed.intake import Intake
+from beatshard.delayed.roles import BrokerRole
 from beatshard.delayed.sender import Sender
 from beatshard.firing.shard_loop import STUCK, ShardLoop
 from beatshard.publishing.kombu_publisher import KombuPublisher
@@ -126,9 +127,9 @@ class Node:
         coordinator: Coordinator | None = None,
         publisher: Publisher | None = None,
         companion: Companion | None = None,
-        app_broker: Settings | None = None,
+        broker_role: BrokerRole | None = None,
     ) -> None:
-        """`app_broker` names the broker of the Celery app, if that is not tocsin's own."""
+        """`broker_role` names the broker of the Celery app, if that is not tocsin's own."""
         traces.begin(settings, "beat")
         self._companions = [companion] if companion is not None else []
         self._setting = "TOCSIN_COORDINATOR" if settings.zookeeper else "TOCSIN_DATABASE_URL"
@@ -143,12 +144,11 @@ class Node:
             TriggerListener(loop.shard, (loop.wake, granter.wake), relay.wake) for loop in self.loops
         ]
         self.state = StateReader(self.loops, settings)
-        if settings.delayed_broker_url:
-            app_broker = settings.with_broker(settings.delayed_broker_url)
+        role = broker_role or BrokerRole(settings)
         topology.warn_if_unverified(settings)
-        if app_broker and app_broker.broker_urls != settings.broker_urls:
-            topology.warn_if_unverified(app_broker)
-        delayed = (self.loops, self.coordinator, app_broker or settings)
+        if role.settings.broker_urls != settings.broker_urls:
+            topology.warn_if_unverified(role.settings)
+        delayed = (self.loops, self.coordinator, role)
         self._delayed_sender = Sender(*delayed, self.publisher)
         self.services: list[PeriodicService] = [
             Retention(self.loops, settings),

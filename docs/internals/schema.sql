@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0062. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0063. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -166,6 +166,10 @@ CREATE TABLE runs (
     suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
     task_patches json,  -- which each attempt applies to the task of the job
     deferred_ms smallint,  -- from the end of the call to `finished_at`, if the worker was busy
+    -- Of a target that reports its start; see `attempts/callbacks.py`. attempt that the target is executing
+    begun_attempt integer,
+    sent_attempt integer,  -- attempt that was sent, and had not begun at its deadline
+    sent_token uuid,  -- token of the last expired lease, valid until the target reports with any token
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- Read by API processes of 0.4.0.
@@ -632,6 +636,7 @@ CREATE TABLE celery_beats (
     started_at timestamptz NOT NULL,
     expires_at timestamptz NOT NULL,
     written jsonb NOT NULL,  -- rows of django-celery-beat by name; true: this beat has created it
+    broker text,  -- hash of the address of the app's broker
     PRIMARY KEY (beat_id)
 );
 

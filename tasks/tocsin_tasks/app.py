@@ -24,7 +24,7 @@ from uuid import uuid4
 from celery.concurrency.solo import TaskPool
 
 from tocsin.config import topology
-from tocsin.config.queues import TASK_PREFIX, consumed, is_amqp, release_pool
+from tocsin.config.queues import TASK_PREFIX, app_release, consumed, is_amqp, release_pool
 from tocsin.config.settings import Settings, load
 from tocsin.config.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError
@@ -60,6 +60,7 @@ class TocsinApp(OwnBrokerApp):
 
     control_cls = "tocsin_tasks.messages.remote_control:RemoteControl"
     settings: Settings
+    tiers: Sequence[Tier]
     acks: Acknowledgements
     counters: Counters
     worker_id: str
@@ -72,6 +73,20 @@ class TocsinApp(OwnBrokerApp):
         """Declare the queues that this worker consumes, on an open kombu connection."""
         names = tuple(self.amqp.queues.consume_from)
         topology.declare(connection, self.settings.broker_urls[0], names)
+
+    def add_queues_of_apps(self) -> None:
+        """Also consume the queues for the tasks of the team's Celery app.
+
+        The app is imported only now, so that its handlers of worker signals do not run in this process.
+        """
+        from tocsin_tasks.celery_tasks.runner import app_names
+
+        settings, url = self.settings, self.settings.broker_urls[0]
+        releases = [] if settings.commands else sorted(map(app_release, app_names(settings, self.beat)))
+        pools = [release_pool(pool, release) for pool in settings.pool_names for release in releases]
+        names = consumed(self.tiers, pools, settings.queue_spread)
+        for queue in topology.queues(url, names, no_declare=is_amqp(url)):
+            self.amqp.queues.select_add(queue)
 
     def start_executor(self, queues: Sequence[str]) -> None:
         """Start the thread that executes runs; `queues` are those that this worker consumes."""
@@ -141,7 +156,7 @@ def make_app(
         topology.warn_if_unverified(settings)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
-    app.beat = beat
+    app.beat, app.tiers = beat, tiers
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))
     app.steps["worker"].add(ExecutorStep)

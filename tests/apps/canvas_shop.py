@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+import pickle
 import random
+from contextvars import ContextVar
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from itertools import pairwise
 from uuid import UUID
 
 import redis
-from celery import Celery, chain, chord, group, signals
+from celery import Celery, Task, chain, chord, group, signals
 from celery.exceptions import Ignore, Reject
+from kombu.serialization import register
 
 import tocsin_tasks
 
@@ -23,6 +27,38 @@ VALUES = (
 RESULTS = (*VALUES, "a\0b", {"tocsin/celery": ["decimal", "1"]})
 
 
+TENANT, REGION = ContextVar("tenant", default="public"), ContextVar("region", default="eu")
+# A project's own name for pickle, usually with a signature around it.
+register("sealed", pickle.dumps, pickle.loads, content_type="application/x-sealed", content_encoding="binary")
+
+
+class RegionalTask(Task):
+    """Base class that passes the caller's region on, as the signal handlers of the app pass the tenant."""
+
+    def apply_async(self, args=None, kwargs=None, headers=None, **options):
+        return super().apply_async(
+            args, kwargs, headers={**(headers or {}), "region": REGION.get()}, **options
+        )
+
+    def __call__(self, *args, **kwargs):
+        token = REGION.set(self.request.get("region") or "eu")
+        try:
+            return self.run(*args, **kwargs)
+        finally:
+            REGION.reset(token)
+
+
+VARIANTS = {
+    "sealed": {"serializer": "sealed"},
+    "pickled": {"serializer": "pickle", "compression": "zlib"},
+    "regional": {"base": RegionalTask},
+    "expiring": {"expires": 3600},
+    "limited": {"rate_limit": "50/s"},
+    "slow": {"rate_limit": "1/s"},
+    "late_ack": {"acks_late": True, "track_started": True},
+}
+
+
 class DeclinedError(Exception):
     pass
 
@@ -33,6 +69,7 @@ def make_app(broker: str, redis_url: str) -> Celery:
         task_default_queue="default",
         task_routes={"bill": {"queue": "billing"}},
         task_allow_error_cb_on_chord_header=True,
+        accept_content=["json", "pickle", "application/x-sealed"],
     )
     store = app.store = redis.Redis.from_url(redis_url)
 
@@ -42,14 +79,63 @@ def make_app(broker: str, redis_url: str) -> Celery:
     def record(self, case, *values):
         request = self.request
         queue = (request.delivery_info or {}).get("routing_key")
-        store.rpush(
-            case, repr((self.name, queue, (request.headers or {}).get("tenant"), request.timelimit, values))
+        context = (TENANT.get(), REGION.get(), request.get("campaign"))
+        place = (
+            len(request.chain or ()),
+            bool(request.chord),
+            bool(request.parent_id),
+            bool(request.expires),
         )
+        store.rpush(case, repr((self.name, queue, context, request.timelimit, place, values)))
 
     @task
     def echo(self, *args, case, label=0):
         record(self, case, label, *args)
         return args[0] if len(args) == 1 else args
+
+    def variant(self, *args, case, label=0):
+        record(self, case, label, *args)
+        return label
+
+    for name, options in VARIANTS.items():
+        app.task(name=name, bind=True, shared=False, **options)(variant)
+
+    @app.task(name="notify", bind=True, shared=False, ignore_result=True)
+    def notify(self, *args, case, label=0):
+        record(self, case, label, *args)
+        return item.delay(case, label)
+
+    @task
+    def stop(self, *args, case, label=0):
+        record(self, case, label, *args)
+        self.request.chain = None
+
+    @task
+    def grow(self, *args, case, label=0):
+        record(self, case, label, *args)
+        self.add_to_chord(echo.s(label, case=case))
+        return label
+
+    @task
+    def forward(self, *, case):
+        """Send another task with the same headers, and end after that one."""
+        audit = item.apply_async((case, "audit"), headers=self.request.headers)
+        audit.get(disable_sync_subtasks=False)
+        return "forwarded"
+
+    @task
+    def postpone(self, seconds, *, case):
+        if not self.request.retries:
+            raise self.retry(countdown=seconds)
+        record(self, case)
+        return "late"
+
+    @task
+    def fragile(self, label, *, case):
+        record(self, case, label)
+        if not store.exists(f"{case}-fixed"):
+            raise DeclinedError(label)
+        return label if isinstance(label, int) else None
 
     @task
     def bill(self, *args, case, label=0):
@@ -105,11 +191,25 @@ def make_app(broker: str, redis_url: str) -> Celery:
         facts = (request.task, request.args, error.args) if isinstance(error, DeclinedError) else ()
         store.rpush(case, repr(("errback", type(error).__name__, *facts)))
 
-    # The number of messages that were sent and have not ended. The app keeps the receivers alive.
-    app.receivers = (lambda **_: store.incr("unfinished"), lambda **_: store.decr("unfinished"))
-    signals.before_task_publish.connect(app.receivers[0])
-    signals.task_postrun.connect(app.receivers[1])
-    return app
+    def published(sender, headers, **_):
+        headers.setdefault("tenant", TENANT.get())
+        store.incr("unfinished")  # the number of messages that were sent and have not ended
+
+    def begun(task, **_):
+        TENANT.set(task.request.get("tenant") or "public")
+
+    def ended(task, **_):
+        store.decr("unfinished", int(task.name not in ("tocsin.chord", "tocsin.failure")))
+
+    # The app keeps the receivers alive.
+    app.receivers = {
+        signals.before_task_publish: published,
+        signals.task_prerun: begun,
+        signals.task_postrun: ended,
+    }
+    for signal, receiver in app.receivers.items():
+        signal.connect(receiver)
+    return tocsin_tasks.track(app)
 
 
 class Generator:
@@ -119,6 +219,14 @@ class Generator:
         self._app, self._random, self._case = app, random.Random(seed), case
 
     def canvas(self):
+        """Return the canvas, and set the context in which it is to be started."""
+        TENANT.set(self._random.choice(("public", "globex")))
+        REGION.set(self._random.choice(("eu", "us")))
+        if self._random.random() < 0.1:
+            first, second, third = (self._signature(name) for name in ("notify", "echo", "grow"))
+            return self._random.choice(
+                (first | second.set(immutable=True), chord([third], second, app=self._app))
+            )
         if self._random.random() < 0.06:
             items = [(self._case, value) for value in self._random.sample(VALUES, 5)]
             task = self._app.tasks["item"]
@@ -137,7 +245,15 @@ class Generator:
         count = range(self._random.randint(1, 3))
         if kind == "chain":
             steps = [self._step(depth - 1) for _ in count]
-            part = chain(*steps, self._task() if ends_with_task else self._step(depth - 1))
+            steps.append(self._task() if ends_with_task else self._step(depth - 1))
+            # After two groups, Celery runs each further step once for each member, and any of these results counts.
+            ends = (
+                n + 2
+                for n, pair in enumerate(pairwise(steps))
+                if all(isinstance(step, group) for step in pair)
+            )
+            steps = steps[: next(ends, None)]
+            part = chain(*steps[:-1], self._task() if ends_with_task else steps[-1])
         elif kind == "group":
             part = group([self._part(depth - 1) for _ in count], app=self._app)
         elif kind == "chord":
@@ -157,6 +273,8 @@ class Generator:
             self._signature(name)
             for name in ("echo", "bill", self._random.choice(("decline", "decline", "ignore")))
         ]
+        if tasks[-1].task == "ignore":  # after Reject, Celery sends the errbacks from its main process
+            TENANT.set("public")
         self._random.shuffle(tasks)
         kind = self._random.choice((chain, group, chord))
         errback = self._app.signature("errback", kwargs={"case": self._case})
@@ -170,7 +288,8 @@ class Generator:
         return self._app.tasks[name].s(*args, case=self._case, label=self._random.randrange(1000))
 
     def _task(self):
-        name = self._random.choices(("echo", "bill", "second_try", "become"), (8, 6, 1, 1))[0]
+        variant = self._random.choice([name for name in VARIANTS if name != "slow"])
+        name = self._random.choices(("echo", "bill", "second_try", "become", variant), (6, 5, 1, 1, 6))[0]
         signature = self._signature(name).set(immutable=self._random.random() < 0.15)
         if self._random.random() < 0.1:
             signature.link(self._signature("echo"))
@@ -180,7 +299,7 @@ class Generator:
         options = {
             "queue": self._random.choice(QUEUES),
             "countdown": 0.05,
-            "headers": {"tenant": "acme"},
+            "headers": {"campaign": "spring"},
             "time_limit": 600.5,
             "expires": 3600,
         }
@@ -190,5 +309,5 @@ class Generator:
 
 
 if "CANVAS_REDIS" in os.environ:
-    app = tocsin_tasks.track(make_app(os.environ["TOCSIN_BROKER_URL"], os.environ["CANVAS_REDIS"]))
+    app = make_app(os.environ["TOCSIN_BROKER_URL"], os.environ["CANVAS_REDIS"])
     app.set_default()

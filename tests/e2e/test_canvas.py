@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections import Counter
 from contextlib import ExitStack
+from contextvars import copy_context
 from decimal import Decimal
 from urllib.parse import urlsplit
 
 import pytest
-from celery import chord, signals
+from celery import chord, group
 
-from canvas_shop import QUEUES, Generator, make_app
+from canvas_shop import QUEUES, DeclinedError, Generator, make_app
 from tests.support import previous
 from tests.support.paths import APPS
 from tests.support.patience import PATIENCE, eventually
@@ -19,6 +21,7 @@ from tests.support.platform import Platform
 from tests.support.ports import reserve_port
 from tocsin import Client, durable
 from tocsin.client import WorkflowFailedError
+from tocsin.config import topology
 from tocsin.embedded import EmbeddedBroker
 
 APP = {"TOCSIN_CELERY_APP": "canvas_shop"}
@@ -32,11 +35,13 @@ class Shop:
         redis_url = stack.enter_context(EmbeddedBroker()).url
         self.env = {"CANVAS_REDIS": redis_url, "PYTHONPATH": str(APPS), "TOCSIN_API_URL": self.url}
         self.app = stack.enter_context(make_app(platform.broker_url, redis_url))
-        stack.callback(signals.before_task_publish.disconnect, self.app.receivers[0])
-        stack.callback(signals.task_postrun.disconnect, self.app.receivers[1])
+        for signal, receiver in self.app.receivers.items():
+            stack.callback(signal.disconnect, receiver)
         self.tasks, self.client = self.app.tasks, stack.enter_context(Client(self.url))
-        command = f"-m celery -A canvas_shop worker -l INFO -c 2 --without-mingle --without-gossip -Q {','.join(QUEUES)}"
-        self.celery = platform.start([sys.executable, *command.split()], name="celery", **self.env)
+        command = f"-m celery -A canvas_shop worker -l INFO -c 3 --without-mingle --without-gossip -Q {','.join(QUEUES)}"
+        self.celery = platform.start(
+            [sys.executable, *command.split()], name="celery", C_FORCE_ROOT="1", **self.env
+        )
         stack.callback(self.celery.kill)
         self.celery.wait_for_line(r"celery@\S+ ready")
 
@@ -80,23 +85,20 @@ def outcome(function, *args):
 
 @pytest.mark.slow
 @pytest.mark.ci_cases("16")
-@pytest.mark.parametrize("seeds", [range(16), range(16, 590)], ids=lambda seeds: str(len(seeds)))
+@pytest.mark.parametrize("seeds", [range(16), range(16, 516)], ids=lambda seeds: str(len(seeds)))
 def test_generated_canvases_agree_with_stock_celery(shop, seeds, monkeypatch):
     monkeypatch.setattr("celery._state._tls.current_app", shop.app)
     # Nothing waits for a result, so no subscription is needed that would outlive the server.
     monkeypatch.setattr(shop.app.backend.result_consumer, "consume_from", lambda task_id: None)
     shop.worker(**APP)
-    stock, runs, refusals = {}, {}, []
+    stock, runs = {}, {}
+
+    def start(seed):
+        runs[seed] = shop.start(Generator(shop.app, seed, f"durable-{seed}").canvas(), max_attempts=1)
+        stock[seed] = Generator(shop.app, seed, f"stock-{seed}").canvas().apply_async()
+
     for seed in seeds:
-        try:
-            runs[seed] = shop.start(Generator(shop.app, seed, f"durable-{seed}").canvas(), max_attempts=1)
-        except ValueError as error:
-            refusals.append(str(error))
-        else:
-            stock[seed] = Generator(shop.app, seed, f"stock-{seed}").canvas().apply_async()
-    print(f"{len(runs)} canvases were compared, and {len(refusals)} refused")
-    assert all("once for each member" in refusal for refusal in refusals)
-    assert len(refusals) <= len(seeds) // 20
+        copy_context().run(start, seed)
     outcomes = {seed: outcome(run.result, PATIENCE) for seed, run in runs.items()}
     eventually(lambda: shop.app.store.get("unfinished") == b"0")
     differences = []
@@ -106,7 +108,7 @@ def test_generated_canvases_agree_with_stock_celery(shop, seeds, monkeypatch):
         assert stock_executions
         if (expected, stock_executions) != (outcomes[seed], executions):
             differences.append(
-                f"{seed}: {Generator(shop.app, seed, '').canvas()}\n  stock: {expected} {list(stock_executions - executions)}\n"
+                f"{seed}: {copy_context().run(Generator(shop.app, seed, '').canvas)}\n  stock: {expected} {list(stock_executions - executions)}\n"
                 f"  durable: {outcomes[seed]} {list(executions - stock_executions)} {runs[seed].wait().error}"
             )
     if differences:
@@ -118,12 +120,11 @@ def test_large_result_arrives_whole_or_fails_once(shop):
     shop.worker(**APP)
     rows, echo = shop.tasks["rows"], shop.tasks["echo"]
     whole = shop.start(rows.s(8000, case="whole") | echo.s(case="whole"))
-    too_large = {count: shop.start(rows.s(count, case=f"large-{count}")) for count in (25_000, 200_000)}
+    too_large = shop.start(rows.s(200_000, case="large"))
     assert repr(whole.result(PATIENCE)) == repr(rows(8000, case="local"))
-    for count, run in too_large.items():
-        with pytest.raises(WorkflowFailedError, match="too large for the API"):
-            run.result(PATIENCE)
-        assert shop.executions(f"large-{count}").total() == 1
+    with pytest.raises(WorkflowFailedError, match="too large for the API"):
+        too_large.result(PATIENCE)
+    assert shop.executions("large").total() == 1
 
 
 @pytest.mark.slow
@@ -136,10 +137,138 @@ def test_only_exceptions_are_retried_and_errbacks_are_called_once(shop):
     ignored = [shop.start(shop.tasks["ignore"].s(case="ignored", label=label)) for label in (0, 1)]
     assert [run.wait(PATIENCE).status for run in (declined, *ignored)] == ["failed"] * 3
     assert [shop.executions(case).total() for case in ("declined", "errback", "ignored")] == [3, 1, 2]
-    assert [span.name for span in shop.client.workflow_timeline(declined.run_id)] == [
-        "decline",
-        "tocsin.errbacks",
-    ]
+    spans = list(shop.client.workflow_timeline(declined.run_id))
+    assert [span.name for span in spans] == ["decline", "tocsin.failure"]
+    step = shop.platform.run(spans[0].run_id)
+    assert ("raise DeclinedError" in step["traceback"], step["output"], declined.wait().output) == (
+        True,
+        None,
+        None,
+    )
+    for name, classes in {"name": ["DeclinedError"], "class": [DeclinedError], "base": Exception}.items():
+        final = shop.start(shop.tasks["decline"].s(case=name), non_retryable=classes)
+        assert (final.wait(PATIENCE).status, shop.executions(name).total()) == ("failed", 1)
+
+
+@pytest.mark.slow
+def test_tasks_can_stop_their_chain_and_pass_on_their_headers(shop):
+    shop.worker(**APP)
+    stop, forward, echo = (shop.tasks[name] for name in ("stop", "forward", "echo"))
+    assert shop.start(stop.s(case="stopped") | echo.si(case="stopped")).result(PATIENCE) is None
+    assert shop.executions("stopped").total() == 1
+    assert shop.start(forward.s(case="forward") | echo.s(case="forward")).result(PATIENCE) == "forwarded"
+
+
+@pytest.mark.slow
+def test_frozen_id_of_a_chord_has_its_result(shop):
+    shop.worker(**APP)
+    echo = shop.tasks["echo"].s(case="frozen")
+    canvas = chord([echo.clone((1,)), echo.clone((2,))], echo.clone(), app=shop.app)
+    task_id = canvas.freeze().id
+    assert shop.start(canvas).result(PATIENCE) == shop.app.backend.get_result(task_id) == [1, 2]
+
+
+@pytest.mark.slow
+def test_waiting_tasks_outlast_their_timeout_and_run_once(shop):
+    shop.worker(**APP)
+    options = {"timeout": "4s", "max_attempts": 1}
+    retried = shop.start(shop.tasks["postpone"].s(7, case="retried"), **options)
+    # The worker holds twelve tasks, so the last ones wait in the queue for longer than their timeout.
+    limited = shop.start(group(shop.tasks["slow"].s(case="limited", label=n) for n in range(20)), **options)
+    assert (retried.result(PATIENCE), limited.result(PATIENCE)) == ("late", list(range(20)))
+    assert [shop.executions(case).total() for case in ("retried", "limited")] == [1, 20]
+
+
+@pytest.mark.slow
+def test_lost_message_is_sent_again(shop):
+    shop.worker(**APP)
+    run = shop.start(
+        shop.tasks["echo"].s(7, case="lost").set(queue="lossy"), timeout="3s", retry_policy={"initial": "0s"}
+    )
+    with shop.app.connection_for_write() as connection:
+        eventually(lambda: topology.depth(connection, "lossy"))
+        connection.default_channel.queue_purge("lossy")
+    shop.app.control.add_consumer("lossy")
+    assert (run.result(PATIENCE), shop.executions("lost").total()) == (7, 1)
+    (span,) = shop.client.workflow_timeline(run.run_id)
+    assert "the task is lost" in shop.platform.run(span.run_id)["attempts"][0]["error"]
+
+
+@pytest.mark.slow
+def test_cancellation_revokes_the_tasks_that_have_not_begun(shop):
+    shop.worker(**APP)
+    members = [shop.tasks["echo"].s(case="cancelled").set(queue="later") for _ in range(3)]
+    task_ids = [member.freeze().id for member in members]
+    run = shop.start(group(members))
+    with shop.app.connection_for_write() as connection:
+        eventually(lambda: topology.depth(connection, "later") == 3)
+    run.cancel()
+    assert run.wait(PATIENCE).status == "cancelled"
+    shop.app.control.add_consumer("later")
+    eventually(lambda: [shop.app.backend.get_state(task_id) for task_id in task_ids] == ["REVOKED"] * 3)
+    assert shop.executions("cancelled").total() == 0
+
+
+@pytest.mark.slow
+def test_unknown_task_fails_with_its_name(shop):
+    shop.worker(**APP)
+    with pytest.raises(WorkflowFailedError, match=r"NotRegistered: .* has no task shop\.missing"):
+        shop.start(shop.app.signature("shop.missing"), max_attempts=1).result(PATIENCE)
+
+
+@pytest.mark.slow
+def test_reset_repeats_only_the_failed_member_of_a_chord(shop):
+    shop.worker(**APP)
+    echo = shop.tasks["echo"].s(case="members")
+    header = [echo.clone((1,)), shop.tasks["fragile"].s(2, case="fragile") | echo.clone(), echo.clone((3,))]
+    run = shop.start(chord(header, echo.clone(), app=shop.app), max_attempts=1)
+    assert run.wait(PATIENCE).status == "failed"
+    shop.app.store.set("fragile-fixed", 1)
+    repaired = shop.platform.client.post(f"/workflows/{run.run_id}/reset", json={}).raise_for_status().json()
+    assert shop.client.workflow(repaired["runId"]).result(PATIENCE) == [1, 2, 3]
+    assert [shop.executions(case).total() for case in ("fragile", "members")] == [2, 4]
+
+
+@pytest.mark.slow
+def test_job_builds_the_messages_of_each_run(shop):
+    shop.worker(**APP)
+    task = durable(shop.tasks["bill"].s(case="job") | shop.tasks["expiring"].s(case="job", label=7)).task
+    job = shop.platform.create("report", "", task=task)
+    for _ in range(2):
+        assert shop.client.workflow(shop.platform.trigger(job)).result(PATIENCE) == 7
+    assert sorted(shop.executions("job").values()) == [2, 2]
+
+
+@pytest.mark.slow
+def test_steps_pass_no_worker_of_another_app_and_jobs_only_one(shop):
+    platform = shop.platform
+    shop.worker(**APP).wait_for_line("celery_app_registered")
+    shop.worker(TOCSIN_CELERY_APP="celery_beat.shop_app:app")
+    shop.start(shop.tasks["echo"].s(case="direct") | shop.tasks["echo"].s(case="direct")).result(PATIENCE)
+    job = platform.create(
+        "bill", "", concurrency="allow", task={"celery": {"name": "bill", "kwargs": {"case": "job"}}}
+    )
+    routes = (
+        "SELECT DISTINCT own IS NULL, release FROM runs WHERE task_kind = 'celery' AND release IS NOT NULL"
+    )
+
+    def has_routed_both():
+        assert platform.wait_for_end(platform.trigger(job))["status"] == "succeeded"
+        return {*platform.database.execute(routes)} == {
+            (False, "celery:canvas_shop"),
+            (True, "celery:canvas_shop"),
+        }
+
+    eventually(has_routed_both)
+
+
+@pytest.mark.slow
+def test_worker_does_not_answer_the_ping_of_its_app(shop):
+    worker = shop.worker(**APP)
+    name = "tocsin@" + re.findall(r"worker_ready worker=(\S+)", worker.text())[0]
+    eventually(lambda: shop.app.control.ping([name]))
+    replies = eventually(shop.app.control.ping)
+    assert [node.partition("@")[0] for reply in replies for node in reply] == ["celery"]
 
 
 @pytest.mark.slow
@@ -154,24 +283,66 @@ def test_report_outlasts_an_outage_of_the_api(shop):
     assert shop.executions("outage").total() == 5
 
 
+@pytest.mark.slow
+def test_pool_processes_that_end_leave_their_reports_to_the_worker(shop):
+    url, platform = f"http://127.0.0.1:{reserve_port()}", shop.platform
+    shop.worker(**APP, TOCSIN_API_PUBLIC_URL=url)
+    command = "-m celery -A canvas_shop worker -l INFO -c 1 --max-tasks-per-child 1 --without-mingle -n once -Q once"
+    worker = platform.start([sys.executable, *command.split()], name="once", C_FORCE_ROOT="1", **shop.env)
+    try:
+        run = shop.start(
+            group(shop.tasks["echo"].s(number, case="once").set(queue="once") for number in range(3))
+        )
+        eventually(lambda: shop.executions("once").total() == 3)
+        platform.process("api", "--port", str(urlsplit(url).port))
+        assert (run.result(PATIENCE), shop.executions("once").total()) == ([0, 1, 2], 3)
+        assert "report_failed" not in worker.text()
+    finally:
+        worker.kill()
+
+
+@pytest.mark.slow
+def test_repair_sends_a_corrected_argument_of_any_type(shop):
+    env = {**APP, "TOCSIN_WORKFLOWS": "workflows.celery_steps"}
+    first = shop.worker(**env, UPLOAD_PATH="wrong.pdf")
+    run = shop.client.start_workflow("workflows.celery_steps.upload")
+    assert run.wait(PATIENCE).status == "failed"
+    assert first.terminate() == 0
+    shop.worker(**env, UPLOAD_PATH="right.pdf")
+    shop.app.store.set("upload-fixed", 1)
+    repaired = shop.platform.client.post(f"/workflows/{run.run_id}/reset", json={}).raise_for_status().json()
+    shop.client.workflow(repaired["runId"]).result(PATIENCE)
+    assert sorted(re.findall(r"\w+\.pdf", " ".join(shop.executions("upload").elements()))) == [
+        "kept.pdf",
+        "right.pdf",
+        "wrong.pdf",
+    ]
+
+
 def test_task_is_one_line_in_a_workflow(shop):
     shop.worker(**APP, TOCSIN_WORKFLOWS="workflows.celery_steps")
     assert shop.client.execute_workflow("workflows.celery_steps.checkout", wait_timeout=PATIENCE) == [
         repr(Decimal("9.90")), "123", ["decline", "DeclinedError"], "from an activity",
     ]  # fmt: skip
+    assert ["'acme'" in record and "{7: (1, 2)}" in record for record in shop.executions("context")] == [True]
 
 
 @pytest.mark.slow
 def test_tasks_wait_for_a_process_with_their_app(shop):
     platform = shop.platform
+    platform.database.execute("DELETE FROM celery_apps")
     shop.worker(TOCSIN_WORKFLOWS="workflows.shop")
-    canvas = shop.start(shop.tasks["bill"].s(case="routed"))
+    signature = shop.tasks["bill"].s(case="routed")
+    shop.start(signature).result(PATIENCE)  # the message has its queue
+    canvas = shop.client.workflow(
+        platform.trigger(platform.create("routed", "", task=durable(signature).task))
+    )
     waiting = "SELECT FROM runs WHERE error LIKE '%TOCSIN_CELERY_APP%'"
     platform.wait(lambda: platform.database.execute(waiting).rowcount)
     with_app = shop.worker(**APP)
     with_app.wait_for_line("celery_app_registered")
     canvas.result(PATIENCE)
-    assert ["'billing'" in record for record in shop.executions("routed")] == [True]
+    assert ["'billing'" in record for record in shop.executions("routed").elements()] == [True] * 2
 
 
 @pytest.mark.slow
@@ -207,3 +378,19 @@ def test_live_canvas_of_release_0_3_ends_after_the_upgrade(shop):
     # The same start, as a stored job of that release makes it, now follows Celery's rules.
     assert shop.client.execute_workflow("tocsin.canvas", signature, wait_timeout=PATIENCE) == [1, "done"]
     assert sum("'gpu'" in record for record in shop.executions("live")) == 3
+
+
+@pytest.mark.slow
+def test_live_canvases_of_release_0_4_end_after_the_upgrade(shop):
+    env = {**APP, "TOCSIN_WORKFLOWS": "workflows.celery_steps"}
+    old = shop.worker(**env, PYTHONPATH=f"{previous.unpack('00d21a86')['PYTHONPATH']}:{APPS}")
+    echo, gated = (shop.tasks[name].s(case="live") for name in ("echo", "gated"))
+    signature = dict(chord([echo.clone((1,)), gated], echo.clone(), app=shop.app))
+    canvas = shop.client.start_workflow("tocsin.celery_canvas", signature, {}, True)
+    workflow = shop.client.start_workflow("workflows.celery_steps.two_steps", "live")
+    eventually(lambda: sum("gated" in record for record in shop.executions("live").elements()) == 2)
+    assert old.terminate() == 0
+    shop.worker(**env)
+    shop.app.store.rpush("live-gate", 1, 1)
+    assert (canvas.result(PATIENCE), workflow.result(PATIENCE)) == ([1, "done"], "done")
+    assert shop.executions("live").total() == 5

@@ -31,6 +31,7 @@ PRIVATE = {
     "typing": ("_name",),
     "anyio._backends._asyncio": ("_deliver_cancellation", "_child_scopes", "_host_task"),
     "celery.app.base": ("_connection",),
+    "celery.backends.base": ("_call_task_errbacks",),
     "celery.beat": ("_do_sync",),
     "celery.worker.worker": ("_send_worker_shutdown",),
     "django_celery_beat.schedulers": ("_default_now",),
@@ -54,7 +55,23 @@ REPLACED = {
     "celery.app.amqp": ("send_task_message",),
     "celery.app.base": ("send_task",),
     "celery.app.control": ("broadcast",),
-    "celery.backends.base": ("on_task_call",),
+    "celery.app.task": ("__call__", "run", "on_replace", "add_to_chord"),
+    "celery.app.trace": ("build_tracer",),
+    "celery.backends.base": (
+        "on_task_call",
+        "apply_chord",
+        "set_chord_size",
+        "add_to_chord",
+        "on_chord_part_return",
+        "ensure_chords_allowed",
+        "add_pending_result",
+        "get_state",
+        "store_result",
+        "mark_as_done",
+        "mark_as_failure",
+        "mark_as_revoked",
+        "_call_task_errbacks",
+    ),
     "celery.beat": ("apply_async", "sync"),
     "django_celery_beat.models": ("save",),
     "kazoo.protocol.connection": ("_invoke",),
@@ -81,7 +98,7 @@ OVERRIDDEN = {
     "django_celery_beat.ModelEntry": "_default_now",
     "kazoo.SequentialThreadingHandler": "create_connection",
     "kombu.Mailbox": "get_queue",
-    "kombu.Node": "handle",
+    "kombu.Node": "handle handle_message",
     "psycopg.AsyncConnection": "wait",
     "psycopg.Connection": "wait",
 }
@@ -164,15 +181,16 @@ def replaced_names(source: str) -> Iterator[str]:
     for node in nodes:
         match node:
             case ast.Assign([ast.Attribute(owner, name) as target], value) if ast.unparse(owner) != "self":
-                is_wrapped = isinstance(value, ast.Call) and [*map(ast.unparse, value.args)] == [
-                    ast.unparse(target)
-                ]
+                wrapped = [*map(ast.unparse, value.args)] if isinstance(value, ast.Call) else []
+                is_wrapped = wrapped in ([ast.unparse(target)], ["task", ast.unparse(target)])
                 if is_wrapped or is_function(value):
                     yield name
             case ast.Call(ast.Name(), [_, ast.Constant(str(name)), value]) if (
                 name.isidentifier() and is_function(value)
             ):
                 yield name
+            case ast.For(iter=ast.Tuple(names), body=[ast.Expr(ast.Call(ast.Name("replace_method")))]):
+                yield from map(ast.literal_eval, names)
 
 
 def test_no_other_method_is_replaced() -> None:

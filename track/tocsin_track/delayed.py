@@ -41,10 +41,10 @@ PARKED_ARGUMENT = (
 )
 _VERSION = 1
 # Parameters of `Celery.send_task` after the name and the task's arguments.
-_PARAMETERS = ("countdown", "eta", "task_id", "producer", "connection", "router")
+SEND_TASK_PARAMETERS = ("countdown", "eta", "task_id", "producer", "connection", "router")
 _DRIVERS = ("amqp", "redis")
 # Arguments of `Producer.publish` that concern the call and not the message.
-_CALL_OPTIONS = ("retry", "retry_policy", "timeout", "confirm_timeout")
+CALL_OPTIONS = ("retry", "retry_policy", "timeout", "confirm_timeout")
 _AMQP_PROPERTIES = (
     "delivery_mode", "priority", "correlation_id", "reply_to", "expiration", "message_id", "timestamp", "type",
     "user_id", "app_id",
@@ -72,22 +72,21 @@ class DelayHook:
 
     def send_task(self, send: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
         """Move a long delay into the header `eta`, where Celery's native delayed delivery does not look for it."""
-        app, call = self.app, {**dict(zip(_PARAMETERS, args[3:])), **options}
+        app, call = self.app, {**dict(zip(SEND_TASK_PARAMETERS, args[3:])), **options}
         countdown, eta, name = call.get("countdown"), call.get("eta"), args[0] if args else call.get("name")
-        if not (countdown or eta) or app.conf.task_protocol != 2 or len(args[3:]) > len(_PARAMETERS):
+        if not (countdown or eta) or app.conf.task_protocol != 2 or len(args[3:]) > len(SEND_TASK_PARAMETERS):
             return send(*args, **options)
-        sample = app.amqp.as_task_v2("", name, countdown=countdown, eta=eta, argsrepr="", kwargsrepr="")
-        header = sample.headers["eta"]  # by Celery's own conversion
-        if (countdown or _seconds_until(header)) < self.after:
+        header = eta_header(app, call)
+        if (countdown or seconds_until(header)) < self.after:
             return send(*args, **options)
         producer = call.get("producer") or call.get("publisher")
         if reason := self.obstacle(call.get("connection") or getattr(producer, "connection", None)):
             result = send(*args, **options)
-            _warn_of_unparked(sample.headers["task"], getattr(result, "id", None), reason)
+            _warn_of_unparked(str(name), getattr(result, "id", None), reason)
             return result
         if self._wrapped_send_message is None:
             self._hook_send_message()
-        router = _DelayingRouter(call.get("router") or app.amqp.router, header)
+        router = DelayingRouter(call.get("router") or app.amqp.router, header)
         return send(*args[:3], **{**call, "countdown": None, "eta": None, "router": router})
 
     def obstacle(self, connection: Any) -> str | None:
@@ -117,7 +116,7 @@ class DelayHook:
     def send_message(self, producer: Any, name: str, message: Any, *args: Any, **options: Any) -> Any:
         """Let Celery send the message with its signals and events, but through a producer that parks it."""
         eta = (options.get("headers") or {}).get("eta")
-        if eta:
+        if eta and not getattr(producer, "is_recording", False):  # a workflow stores its own delays
             if message.sent_event:
                 message.sent_event["eta"] = eta
             producer = ParkingProducer(self, producer, message.headers, options.get("queue"))
@@ -144,7 +143,7 @@ class DelayHook:
         return True
 
 
-class _DelayingRouter:
+class DelayingRouter:
     """Router that adds the header `eta` to a route. As an option of the call it would replace the route's headers."""
 
     def __init__(self, router: Any, eta: str) -> None:
@@ -168,7 +167,7 @@ class ParkingProducer:
         """Park the message, or send it as Celery does if tocsin cannot store it."""
         if options.get("headers") is not self._headers:
             return self._producer.publish(body, **options)
-        call_options = {name: options[name] for name in _CALL_OPTIONS if name in options}
+        call_options = {name: options[name] for name in CALL_OPTIONS if name in options}
         try:
             message = self._parked_message(body, {k: v for k, v in options.items() if k not in call_options})
         except UnsupportedTaskError as error:
@@ -209,8 +208,8 @@ class ParkingProducer:
             envelope = {
                 "sequence": secrets.randbits(63),
                 **self._hook.origin(),
-                "dueAt": _utc(headers["eta"]).isoformat(),
-                "expiresAt": _utc(headers["expires"]).isoformat() if headers.get("expires") else None,
+                "dueAt": utc(headers["eta"]).isoformat(),
+                "expiresAt": utc(headers["expires"]).isoformat() if headers.get("expires") else None,
                 "queue": getattr(self._queue, "name", self._queue) or routing_key,
                 "stamps": _stamps(headers.get("stamps")),
                 "exchange": getattr(exchange, "name", exchange) or "",
@@ -255,7 +254,7 @@ class ParkingProducer:
         if body[2].get("chord"):
             expires = self._hook.app.conf.result_expires
             seconds = expires.total_seconds() if isinstance(expires, timedelta) else expires
-            if seconds and _seconds_until(self._headers["eta"]) > seconds:
+            if seconds and seconds_until(self._headers["eta"]) > seconds:
                 logger.warning(
                     "chord_member_delayed task=%s id=%s: it waits longer than result_expires, so the results of "
                     "the other members expire first; raise result_expires",
@@ -277,6 +276,12 @@ def install(app: Any, after: float | timedelta, team: str | None) -> None:
         app._tocsin_delay = DelayHook(app, seconds, team)
     else:
         hook.after, hook.team = seconds, team
+
+
+def eta_header(app: Any, call: dict[str, Any]) -> Any:
+    """Return the header `eta` for the options of `send_task`, by Celery's own conversion."""
+    delay = {"countdown": call.get("countdown"), "eta": call.get("eta")}
+    return app.amqp.as_task_v2("", "", argsrepr="", kwargsrepr="", **delay).headers["eta"]
 
 
 def _wrap(owner: type, name: str, replacement: Callable[..., Any]) -> None:
@@ -364,15 +369,15 @@ def _now() -> datetime:
     return datetime.now(timezone.utc)  # noqa: TID251
 
 
-def _utc(header: Any) -> datetime:
+def utc(header: Any) -> datetime:
     """Return the time of a header as a worker reads it: without an offset it is in UTC."""
     time: datetime = maybe_make_aware(maybe_iso8601(header))
     return time.astimezone(timezone.utc)
 
 
-def _seconds_until(header: Any) -> float:
+def seconds_until(header: Any) -> float:
     """Return the delay of an `eta` header; negative if it is not a valid time, which leaves the task with Celery."""
     try:
-        return (_utc(header) - _now()).total_seconds()
+        return (utc(header) - _now()).total_seconds()
     except (ValueError, TypeError, OverflowError):
         return -1.0

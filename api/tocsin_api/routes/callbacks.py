@@ -25,6 +25,7 @@ from tocsin_api.http.responses import ApiError, ApiResponse
 
 TOKEN_HEADER = "Tocsin-Callback-Token"
 MESSAGE_CHARS = 500
+MAX_DELAY = 3_155_760_000  # seconds
 
 
 class CompletionBody(Document):
@@ -69,6 +70,11 @@ class ProgressBody(Document):
         False,
         description="Restart the timeout of the attempt. `retryPolicy.total` still applies.",
     )
+    state: Literal["waiting", "started"] | None = Field(
+        None,
+        description="For the Celery hook, without `percent` and `extend`. Restarts the timeout after `delaySec`.",
+    )
+    delay_sec: float = Field(0, ge=0, le=MAX_DELAY, description="Time until a waiting task is due.")
 
 
 def progress(call: Call) -> ApiResponse:
@@ -83,7 +89,15 @@ def progress(call: Call) -> ApiResponse:
     )
 
     def work(conn: Connection) -> ApiResponse:
-        if token is None or not callbacks.report(conn, key, token, report):
+        if token is None:
+            raise _bad_token()
+        if body.state is None:
+            is_stored = callbacks.report(conn, key, token, report)
+        else:
+            is_stored = callbacks.set_state(
+                conn, key, token, has_begun=body.state == "started", delay=body.delay_sec, note=report.note
+            )
+        if not is_stored:
             raise _bad_token()
         return ApiResponse(status=204)
 
@@ -136,7 +150,16 @@ def _report(body: CompletionBody, step_kind: str | None, limit: int, mask: Mask 
         error=_message(body.error, mask),
         output=output,
         retry=body.retry,
+        traceback=_traceback(body.output) if step_kind == "celery" and not succeeded else None,
     )
+
+
+def _traceback(output: Any) -> str | None:
+    """Return the traceback in the hook's report of a failure."""
+    try:
+        return str(json.loads(output)["traceback"]).replace("\0", "") or None
+    except (ValueError, TypeError, LookupError, RecursionError):
+        return None
 
 
 def _output(body: Any, is_text: bool, limit: int, mask: Mask | None) -> Output | None:

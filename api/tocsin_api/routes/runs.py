@@ -22,7 +22,7 @@ from tocsin.model.duration import Document, Flag
 from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, WorkflowPartOut
-from tocsin.model.status import RunOrigin, RunStatus
+from tocsin.model.status import Reason, RunOrigin, RunStatus
 from tocsin.store import jobs
 from tocsin.store.backfills import single_time
 from tocsin.store.dependencies import states
@@ -174,7 +174,9 @@ def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
 
 def run_response(run: Run) -> ApiResponse:
     """Return a run with its output, as the response of a long poll for its end."""
-    output = None if run.output is None else _output_view(run.output)
+    # The report of a Celery task's exception is stored as its output, for the errbacks.
+    is_exception = run.traceback and run.row.reason == Reason.REPORTED
+    output = None if run.output is None or is_exception else _output_view(run.output)
     view = run_view(run, output=output, task=run.row.changed_task, **_traceback(run), **_step(run))
     return ApiResponse(body=encode(view), final=run.final, awaited=AwaitedEvent(key=run.key))
 

@@ -17,6 +17,7 @@ from uuid import UUID, uuid4
 
 from sqlalchemy import Connection, Row, text
 
+from beatshard.delayed.roles import BrokerRole
 from tocsin.clock import monotonic
 from tocsin.config.shard_map import Shard
 from tocsin.store.shards import transactions
@@ -25,9 +26,9 @@ INTERVAL = 5.0  # seconds between two renewals
 LEASE = timedelta(seconds=20)
 # Index: celery_beats_pkey. The table has a row for each beat.
 _RENEW = text("""
-INSERT INTO celery_beats (beat_id, namespace, app, started_at, expires_at, written)
+INSERT INTO celery_beats (beat_id, namespace, app, started_at, expires_at, written, broker)
 VALUES (:id, :namespace, :app, coalesce(:started_at, clock_timestamp()), clock_timestamp() + :lease,
-        CAST(:written AS jsonb))
+        CAST(:written AS jsonb), :broker)
 ON CONFLICT (beat_id) DO UPDATE SET expires_at = excluded.expires_at, written = excluded.written
 RETURNING started_at, xmax = 0 AS is_new
 """)
@@ -54,8 +55,9 @@ class Takeover:
 class Roster:
     """Registration of one beat. Its methods raise ShardUnavailableError and SQLAlchemyError."""
 
-    def __init__(self, shard: Shard, namespace: str, app: str) -> None:
-        self._shard, self._identity = shard, {"id": uuid4(), "namespace": namespace, "app": app}
+    def __init__(self, shard: Shard, namespace: str, app: str, role: BrokerRole | None = None) -> None:
+        self._shard, self._broker = shard, role and role.broker
+        self._identity = {"id": role.beat_id if role else uuid4(), "namespace": namespace, "app": app}
         self.started_at: datetime | None = None
         self.written: dict[
             str, bool
@@ -74,6 +76,7 @@ class Roster:
             **self._identity,
             "started_at": self.started_at,
             "lease": LEASE,
+            "broker": self._broker,
             "written": json.dumps(self.written),
         }
         row = transactions.run(self._shard, lambda conn: conn.execute(_RENEW, values).one())

@@ -29,6 +29,7 @@ from beatshard.celery_beat.app_schedule import AppSchedule
 from beatshard.celery_beat.entries import EntryError, entries_of, jobs_of
 from beatshard.celery_beat.roster import INTERVAL, Roster, Takeover
 from beatshard.celery_beat.synchronize import synchronize, with_earlier_state
+from beatshard.delayed.roles import BrokerRole
 from beatshard.node import Node
 from tocsin import clock
 from tocsin.clock import monotonic
@@ -101,7 +102,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         try:
             refuse_green_threads()
             self._settings = settings_of(self.app)
-            app_broker = _app_broker(self.app, self._settings)
+            self._broker_role = BrokerRole(self._settings, _app_broker(self.app, self._settings))
             self._check_databases()
             self._join_roster()
             self._synchronize()
@@ -112,14 +113,14 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         from tocsin_tasks.beat_worker import Sender  # the other users of this module need no worker
 
         self._sender = Sender(self._settings, self.app)
-        self._node = Node(self._settings, companion=self._sender, app_broker=app_broker)
+        self._node = Node(self._settings, companion=self._sender, broker_role=self._broker_role)
         self._synchronize_at = 0.0  # handlers of `beat_init` may add entries before the first tick
         self._warn_of_other_schedulers()
 
     def _join_roster(self) -> None:
-        self._roster = Roster(
-            self._settings.shards.shards[0], self._settings.namespace, self.app.main or "celery"
-        )
+        settings, role = self._settings, self._broker_role
+        role.leads = False  # until the node has read the roster with this beat in it
+        self._roster = Roster(settings.shards.shards[0], settings.namespace, self.app.main or "celery", role)
         self._roster.renew()
 
     def _warn_of_other_schedulers(self) -> None:

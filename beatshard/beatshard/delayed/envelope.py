@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from kombu.entity import Exchange, Queue, binding
 from kombu.utils.json import loads as load_tagged_json
 
+from tocsin.config import topology
 from tocsin.model.access import TEAM_PATTERN
 from tocsin.model.delayed_task import DelayedStatus
 from tocsin.store.delayed import partition_of_task
@@ -64,7 +64,7 @@ class TaskMessage:
 
     def entities(self) -> list[Any]:
         """Return kombu's queues and exchanges that the app declares for this message."""
-        return [_queue(fields) if "exchange" in fields else _exchange(fields) for fields in self.declarations]
+        return topology.entities(self.declarations)
 
 
 def parse(message: bytes, default_team: str) -> ParkedTask | Revocation:
@@ -163,18 +163,6 @@ def message_of(task: DueTask, *, is_amqp: bool) -> TaskMessage:
         raise EnvelopeError(
             f"its envelope cannot be read: {type(error).__name__}: {storable(error)}"
         ) from None
-
-
-def _exchange(fields: dict[str, Any] | None) -> Any:
-    return fields and Exchange(**fields)  # type: ignore[no-untyped-call]
-
-
-def _queue(fields: dict[str, Any]) -> Any:
-    bindings = [
-        binding(**item | {"exchange": _exchange(item["exchange"])})  # type: ignore[no-untyped-call]
-        for item in fields.get("bindings") or ()
-    ]
-    return Queue(**fields | {"exchange": _exchange(fields["exchange"]), "bindings": bindings})  # type: ignore[no-untyped-call]
 
 
 def _is_task_id(value: object) -> bool:

@@ -12,6 +12,7 @@ from beatshard.delayed import envelope
 from beatshard.delayed.broker import BATCH_BYTES, BATCH_SIZE, Broker, Refusal
 from beatshard.delayed.envelope import EnvelopeError, TaskMessage
 from beatshard.delayed.rabbitmq import RabbitBroker
+from beatshard.delayed.roles import BrokerRole
 from beatshard.delayed.service import DelayedTaskService
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Publisher
@@ -19,7 +20,6 @@ from beatshard.services.periodic_service import MIN_INTERVAL
 from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config.queues import REVOKED
-from tocsin.config.settings import Settings
 from tocsin.model.delayed_task import DelayedStatus
 from tocsin.store.delayed import releasing
 from tocsin.store.delayed.releasing import Delivery, DueTask
@@ -38,12 +38,22 @@ class Sender(DelayedTaskService):
     name = "delayed-sender"
 
     def __init__(
-        self, loops: Sequence[ShardLoop], coordinator: Coordinator, settings: Settings, publisher: Publisher
+        self,
+        loops: Sequence[ShardLoop],
+        coordinator: Coordinator,
+        role: BrokerRole,
+        publisher: Publisher,
     ) -> None:
-        super().__init__(loops, coordinator, settings)
+        super().__init__(loops, coordinator, role)
         self._publisher = publisher
         # Kept across failures of the database, so that only the death of the process repeats a confirmed task.
         self._unrecorded: list[Delivery] = []
+
+    def run_round(self) -> float | None:
+        """Read this node's role when that is due, and work if it leads."""
+        if self._role.is_due and (first := self._settings.shards.shards[0]) in self.reachable:
+            self.attempt("role", lambda: self._role.refresh(self._connections.to(first)))
+        return super().run_round()
 
     def work(self, broker: Broker) -> float:
         """Send one batch of each shard."""
@@ -82,10 +92,10 @@ class Sender(DelayedTaskService):
         return failed_shards
 
     def _seconds_until_next(self, shard: Shard) -> float | None:
-        return releasing.seconds_until_next(self._connections.to(shard))
+        return releasing.seconds_until_next(self._connections.to(shard), self._role.other_teams)
 
     def _claim(self, shard: Shard, limit: int) -> list[DueTask]:
-        return releasing.claim(self._connections.to(shard), limit, BATCH_BYTES)
+        return releasing.claim(self._connections.to(shard), limit, BATCH_BYTES, self._role.other_teams)
 
     def _send(self, broker: Broker, tasks: list[DueTask]) -> None:
         crash_points.point("delayed-claimed")

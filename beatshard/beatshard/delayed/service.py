@@ -13,6 +13,7 @@ from kombu.exceptions import KombuError
 from beatshard.coordination.coordinator import Coordinator
 from beatshard.delayed.broker import Broker
 from beatshard.delayed.rabbitmq import RabbitBroker
+from beatshard.delayed.roles import BrokerRole
 from beatshard.delayed.shard_batch import ShardBatch, split
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import in_turn
@@ -21,7 +22,6 @@ from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
 from tocsin import crash_points
 from tocsin.config import topology
 from tocsin.config.queues import is_amqp
-from tocsin.config.settings import Settings
 from tocsin.store.shards import Shard
 from tocsin.telemetry.liveness import unlimited_wait
 
@@ -29,18 +29,18 @@ MAX_PAUSE = 5.0  # seconds between two tries after a failure
 
 
 class DelayedTaskService(PeriodicService):
-    """Service that works with the app's broker while this node holds partition 0."""
+    """Service that works with the app's broker while this node leads for it; see `roles`."""
 
     name: str
     first_pause = 0.0
     interval = 0.25
 
-    def __init__(self, loops: Sequence[ShardLoop], coordinator: Coordinator, settings: Settings) -> None:
-        """`settings` name the app's broker."""
+    def __init__(self, loops: Sequence[ShardLoop], coordinator: Coordinator, role: BrokerRole) -> None:
         super().__init__(self.name, KEY_LOOKUPS)
-        self._loops, self._coordinator, self._settings = loops, coordinator, settings
+        self._loops, self._coordinator, self._settings = loops, coordinator, role.settings
+        self._role = role
         self._failures = Backoff(first=self.interval, longest=MAX_PAUSE)
-        self._urls = in_turn(settings.broker_urls)
+        self._urls = in_turn(role.settings.broker_urls)
         self._broker: Broker | None = None
         self._broker_errors: tuple[type[Exception], ...] = ()
 
@@ -52,7 +52,8 @@ class DelayedTaskService(PeriodicService):
     def is_leader(self) -> bool:
         """Return whether this node handles the delayed tasks. The hook parks none in other kinds of broker."""
         url = self._settings.broker_urls[0]
-        return (is_amqp(url) or url.startswith(topology.REDIS)) and 0 in self._coordinator.held()
+        leads = 0 in self._coordinator.held() if self._role.leads is None else self._role.leads
+        return (is_amqp(url) or url.startswith(topology.REDIS)) and leads
 
     @property
     def reachable(self) -> list[Shard]:

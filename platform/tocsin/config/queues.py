@@ -9,7 +9,8 @@ pool `default`, and without a slot unless a tier is spread over several queues. 
 the spread. Workers always consume the queue without a slot as well, so that nodes may have an older or a newer
 spread; docs/operation/servers.md describes the order in which to change it.
 
-The workflows and activities of a release have a pool of their own, `<pool>@<release>`.
+The workflows and activities of a release have a pool of their own, `<pool>@<release>`. So have the tasks of a
+Celery app, with `celery:<name>` in place of the release.
 
 Messages in `_quiet` overtake the others of the tier: see `beatshard/publishing/publisher.py`.
 
@@ -22,7 +23,7 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
-from tocsin.config.task_kinds import OWN_QUEUES
+from tocsin.config.task_kinds import APP_PREFIX, OWN_QUEUES
 from tocsin.model.job import DEFAULT_POOL, POOL_PATTERN
 from tocsin.model.status import Tier
 
@@ -79,7 +80,15 @@ def parse_queue(name: str) -> tuple[str, str]:
 
 def release_pool(pool: str, release: str | None) -> str:
     """Return the part of a pool that has this release; without one, the whole pool."""
-    return f"{pool}@{release}" if release else pool
+    return f"{pool}@{release}" if release and release != APP_PREFIX else pool
+
+
+def app_release(app: str) -> str:
+    """Return what takes the place of a release for the processes that have this Celery app.
+
+    Without a name it means any worker of the pool, except that those of 0.4.0 pass the run on.
+    """
+    return APP_PREFIX + re.sub(r"[^A-Za-z0-9._-]", "-", app)[:100]
 
 
 def release_of(queue: str) -> str:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 WORKFLOW, ACTIVITY, COMMAND, FUNCTION = "workflow", "activity", "command", "function"
 KUBERNETES = "kubernetes"
+APP_PREFIX = "celery:"  # see `queues.app_release`
 
 
 class TaskKind(NamedTuple):
@@ -80,5 +81,7 @@ def worker_command(kind: str, tier: str, pool: str) -> str:
         return f"tocsin worker --commands --tier {tier} --pool {pool}"
     setting = f"{TASK_KINDS[kind].variable}=… " if kind in OWN_QUEUES else ""
     pool, _, release = pool.partition("@")
+    if release.startswith(APP_PREFIX):
+        return f"TOCSIN_CELERY_APP=… tocsin worker --tier {tier} --pool {pool}"
     setting += f"TOCSIN_RELEASE={release} " if release else ""
     return f"{setting}tocsin worker --tier {tier} --pool {pool}"

@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl, urlsplit
 from amqp import Message
 from amqp.exceptions import AccessRefused, ChannelError, NotFound, PreconditionFailed
 from kombu.connection import Connection
-from kombu.entity import Exchange, Queue
+from kombu.entity import Exchange, Queue, binding
 
 from tocsin.config.queues import DEAD, QUEUES, dead_arguments, is_amqp, queue_arguments
 from tocsin.config.settings import Settings, connect_timeout_in
@@ -248,3 +248,20 @@ def refusal(connection: Any) -> str:
     finally:
         probe.collect()  # a blocked connection cannot be closed normally
     return reasons[0] if reasons else ""
+
+
+def entities(declarations: Iterable[dict[str, Any]]) -> list[Any]:
+    """Return the queues and exchanges of a Celery app, from the result of their `as_dict(recurse=True)`."""
+    return [_app_queue(fields) if "exchange" in fields else _app_exchange(fields) for fields in declarations]
+
+
+def _app_exchange(fields: dict[str, Any] | None) -> Any:
+    return fields and Exchange(**fields)  # type: ignore[no-untyped-call]
+
+
+def _app_queue(fields: dict[str, Any]) -> Any:
+    bindings = [
+        binding(**item | {"exchange": _app_exchange(item["exchange"])})  # type: ignore[no-untyped-call]
+        for item in fields.get("bindings") or ()
+    ]
+    return Queue(**fields | {"exchange": _app_exchange(fields["exchange"]), "bindings": bindings})  # type: ignore[no-untyped-call]

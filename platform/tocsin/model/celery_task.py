@@ -23,6 +23,7 @@ _LIMIT = 262_144  # characters of args and kwargs as JSON
 _RESERVED_HEADERS = frozenset({"id", "task", "root_id", "parent_id", "group", "retries", "eta", "lang"}) | {
     "tocsin-callback-url",
     "tocsin-callback-token",
+    "tocsin-attempt",
     "tocsin-exact",
 }
 
@@ -40,13 +41,22 @@ RUN_HEADER = "tocsin-run-id"  # set if the task ID is not the run ID
 RESULT_HEADER = "tocsin-result"  # asks the team's worker to report the task's result
 # JSON with the further options of a signature. The sender removes it; earlier releases would refuse another field.
 OPTIONS_HEADER = "tocsin-options"
-ERRBACK_TASK = "tocsin.errbacks"  # which `track` adds to the team's app
+# Tasks that `track` adds to the team's app; the first one serves the canvases of 0.4.0.
+ERRBACK_TASK, FAILURE_TASK, CHORD_TASK = "tocsin.errbacks", "tocsin.failure", "tocsin.chord"
+APPLY_TASK = (
+    "tocsin.apply"  # step in which a worker with the app builds the first messages of a stored signature
+)
 NOT_SENT = "not sent: "  # start of the error of a run whose row was changed just before its time
 # Error of a run that the sender has cancelled by its job's catch-up policy.
 MISSED_IN_OUTAGE = (
     "the broker took no messages for longer than catchUp.windowSec; a newer time is sent instead"
 )
 MAX_EXPIRY = 31_536_000  # seconds
+
+
+def is_step_of_canvas(task: dict[str, Any]) -> bool:
+    """Return whether the task of a run has the form of `tocsin.workflows.canvas_execution`, and not that of a job."""
+    return "app" in task.get("celery", ())
 
 
 def job_of_entry(entry: str) -> str:

@@ -11,8 +11,8 @@ from pydantic.alias_generators import to_camel
 from tocsin.model.status import RunOrigin, RunStatus
 
 _TRACEBACK = (
-    "Only in GET /runs/{runId}, after an exception in a workflow or an activity: a text, or with a codec an object "
-    "that holds the encrypted text."
+    "Only in GET /runs/{runId}, after an exception in a workflow, an activity or a Celery step: a text, or with a "
+    "codec an object that holds the encrypted text."
 )
 KEPT_TIME = (
     "Scheduled time that the task gets, if `nominalTime` is only the instant of the request: for a time older than "

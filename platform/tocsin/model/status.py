@@ -81,7 +81,7 @@ class Suspension(StrEnum):
 
 
 # Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.
-REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED)
+REASONS_WITH_TRACEBACK = (Reason.RAISED, Reason.PERMANENT, Reason.RESUMED, Reason.REPORTED)
 
 
 class RunOrigin(StrEnum):

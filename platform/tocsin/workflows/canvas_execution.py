@@ -1,175 +1,177 @@
-"""Execution of a canvas's plan as a part of a workflow. Values stay in the form of `celery_values.encode`.
+"""Execution of a Celery canvas as a part of a workflow.
 
-As in Celery, a failure stops its own chain only, and the failure of a callback does not change the result.
+Celery decides what is sent. A *recording* (`tocsin_track.recording`) has the messages that it would have published:
+first those of `apply_async`, and then those that follow each task. Each message becomes a step, and stays unopened.
+The only rule of a canvas here is that of a result backend: a chord continues when all its members have ended.
+
+The canvas ends when no step is left. It has failed if a failure has left it without its result, so the failure of a
+callback does not change the outcome, as in Celery.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
-from datetime import timedelta
+import zlib
+from base64 import b64decode
+from collections import defaultdict, deque
+from collections.abc import Coroutine, Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from math import inf
 from typing import Any
+from uuid import NAMESPACE_URL, uuid5
 
-from tocsin.model.celery_task import ERRBACK_TASK
-from tocsin.workflows import celery_values
-from tocsin.workflows.canvas_plan import Call, Chain, Chord, Group, Node, checked_plan
+from tocsin.model.celery_task import APPLY_TASK, CHORD_TASK, FAILURE_TASK
 from tocsin.workflows.decisions import LOGGER_NAME
-from tocsin.workflows.errors import ActivityError
+from tocsin.workflows.errors import ActivityError, PermanentError
 from tocsin.workflows.execution import current
 from tocsin.workflows.options import ActivityOptions, changed
 
 OPTIONS = changed(ActivityOptions(), {"timeout": "1h", "max_attempts": 3}, "a Celery task")
 NO_HEARTBEAT = "heartbeat has no effect, because Celery tasks send none: remove it, and set timeout"
-_ROUTING = ("queue", "exchange", "routing_key", "route_name")
+MAX_RECORDING_BYTES = 256 * 1024 * 1024  # after decompression
+Message = dict[str, Any]
+Payload = list[Any]  # a value as a serializer of kombu has written it
+_OF_WORKFLOW = ("countdown", "eta", "hasFollowers")  # fields of a message that its sender does not need
 
 
-class _GroupResult(list[Any]):
-    """Results of a group's members. Celery unwraps them if they are the only result of another group."""
+@dataclass(slots=True)
+class _Chord:
+    body: Payload | None = None
+    nesting: Any = None
+    size: float = inf  # until the last member was sent
+    added: int = 0
+    parts: dict[str, dict[str, Any]] = field(default_factory=dict)  # by task ID
 
 
 class CanvasExecution:
-    """Execution of a plan. With `needs_app`, only a process with the Celery app sends a task without a queue."""
+    """Steps of one canvas."""
 
-    def __init__(self, options: ActivityOptions, *, needs_app: bool) -> None:
-        self._workflow, self._options, self._needs_app = current("workflow.task"), options, needs_app
-        self._callbacks: list[asyncio.Task[None]] = []
+    def __init__(self, options: ActivityOptions) -> None:
+        self._workflow, self._options = current("workflow.task"), options
+        self._steps: deque[asyncio.Task[None]] = deque()
+        self._chords: dict[str, _Chord] = defaultdict(_Chord)
+        self._results: dict[str, Payload] = {}
+        self._errors: list[ActivityError] = []
 
-    async def run(self, root: Node) -> Any:
-        """Return the result when all tasks and callbacks have ended. Raises ActivityError."""
+    async def run(self, start: dict[str, Any]) -> Any:
+        """Return the payload of the result, a tuple of them for a group, or None. Raises ActivityError.
+
+        `start` is a recording, or a `signature` of which a process of the `app` makes one.
+        """
+        if "signature" in start:
+            start = await self._request({"name": APPLY_TASK, **start})
+        recording = _opened(start)
         try:
-            result = await self._run(root, ())
-        except ActivityError:
-            await self._await_callbacks()
-            raise
-        else:
-            await self._await_callbacks()
-            return result
+            self._follow(recording, None)
+            while self._steps:
+                await self._steps[0]
+                self._steps.popleft()
         finally:
-            for callback in self._callbacks:
-                callback.cancel()
+            for step in self._steps:
+                step.cancel()
+        if self._errors and not all(task_id in self._results for task_id in _leaves(recording.get("root"))):
+            first, *others = self._errors
+            raise first from (ExceptionGroup("other tasks have failed", others) if others else None)
+        for error in self._errors if not self._workflow.is_replaying else ():
+            logging.getLogger(LOGGER_NAME).error(
+                "canvas_callback_failed run_id=%s: %s", self._workflow.run_id, error
+            )
+        return self._result(recording.get("root"))
 
-    async def _await_callbacks(self) -> None:
-        while self._callbacks:
-            await self._callbacks.pop()
+    def _result(self, ids: Any) -> Any:
+        return tuple(map(self._result, ids)) if isinstance(ids, list) else self._results.get(ids)
 
-    async def _run(self, node: Node, previous: Sequence[Any]) -> Any:
-        match node:
-            case Call():
-                return await self._call(node, previous)
-            case Chain(steps):
-                for step in steps:
-                    previous = (await self._run(step, previous),)
-                return previous[0] if previous else None
-            case Group(members):
-                results = await self._all(members, previous)
-                return (
-                    results[0]
-                    if len(results) == 1 and isinstance(results[0], _GroupResult)
-                    else _GroupResult(results)
-                )
-            case Chord(header, body, args):
-                try:
-                    results = await self._all(header.members, (*previous, *args))
-                except ActivityError as error:
-                    exception = _exception("ChordError", f"Dependency raised {error.error}")
-                    for call in _first_calls(body) if _report(error).get("state") != "IGNORED" else ():
-                        self._call_errbacks(call, (), {"exception": exception})
-                    raise
-                return await self._run(body, (results,))
+    def _follow(self, recording: Mapping[str, Any], source: Message | None) -> None:
+        """Start the steps of a recording. `source` is the message of the task that has made it."""
+        for message in recording["messages"]:
+            self._start(self._run_step(message))
+        for change in recording.get("chords", ()):
+            chord = self._chords[change["group"]]
+            chord.body, chord.nesting = change.get("body", chord.body), change.get("nesting", chord.nesting)
+            chord.size, chord.added = change.get("size", chord.size), chord.added + change.get("added", 0)
+            if (part := change.get("part")) and source and part["id"] not in chord.parts:
+                chord.parts[part["id"]] = part
+                if len(chord.parts) == chord.size + chord.added:
+                    parts = sorted(chord.parts.values(), key=lambda part: _or_last(part["index"]))
+                    call = {"body": chord.body, "parts": parts, "nesting": chord.nesting, "last": part["id"]}
+                    self._start(self._run_step(_with_call(source, CHORD_TASK, change["group"], call)))
 
-    async def _all(self, members: Sequence[Node], previous: Sequence[Any]) -> list[Any]:
-        results = await asyncio.gather(
-            *(self._run(member, previous) for member in members), return_exceptions=True
-        )
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
-        return results
+    def _start(self, step: Coroutine[Any, Any, None]) -> None:
+        self._steps.append(asyncio.create_task(step))
 
-    async def _call(self, call: Call, previous: Sequence[Any]) -> Any:
-        now = self._workflow.now
-        if (delay := (call.eta - now).total_seconds() if call.eta else call.countdown) > 0:
-            if isinstance(expires := call.options.get("expires"), int | float):  # it includes the delay
-                call = replace(
-                    call, options={**call.options, "expires": (now + timedelta(seconds=expires)).isoformat()}
-                )
+    async def _run_step(self, message: Message) -> None:
+        eta = message.get("eta") and datetime.fromisoformat(message["eta"])
+        if (delay := (eta - self._workflow.now).total_seconds() if eta else message.get("countdown", 0)) > 0:
             await asyncio.sleep(delay)
         try:
-            result = await self._workflow.task(
-                {"celery": call.task(previous, needs_app=self._needs_app)}, self._options
+            output = await self._request(
+                {name: message[name] for name in message if name not in _OF_WORKFLOW}
             )
         except ActivityError as error:
-            error.activity, error.args = call.name, (f"{call.name} failed: {error.error}",)
-            report = _report(error)
-            if report.get("state", "FAILURE") == "FAILURE":  # Celery calls none for ignored and revoked tasks
-                exception = _exception("TaskError", error.error)
-                self._call_errbacks(call, previous, {"exception": exception, **report})
-            raise
-        for link in call.links:
-            self._start_callback(link, (result,))
-        return result
+            self._errors.append(error)
+            # In this block, so that a repair takes the step for a consequence of the failure.
+            if message["hasFollowers"] and (failure := _failure(error)).get("state") != "IGNORED":
+                call = {"message": {name: message[name] for name in ("body", "envelope")}, "failure": failure}
+                await self._run_step(_with_call(message, FAILURE_TASK, message["id"], call))
+        else:
+            recording = _opened(output)
+            if "result" in recording:
+                self._results[message["id"]] = recording["result"]
+            self._follow(recording, message)
 
-    def _call_errbacks(self, call: Call, previous: Sequence[Any], report: Mapping[str, Any]) -> None:
-        """Let a worker of the failed task's queue call its errbacks, once for all attempts."""
-        if not call.errbacks:
-            return
-        request = {
-            "id": report.get("id") or call.options.get("task_id"), "task": call.name,
-            "args": call.task(previous)["args"], "kwargs": dict(call.kwargs), "errbacks": list(call.errbacks),
-        }  # fmt: skip
-        routing = {"route_name": call.name} | {
-            name: call.options[name] for name in _ROUTING if name in call.options
-        }
-        args = (request, report["exception"], report.get("traceback"))
-        self._start_callback(
-            Call(name=ERRBACK_TASK, args=args, kwargs={}, is_immutable=True, options=routing), ()
+    def _request(self, step: dict[str, Any]) -> asyncio.Future[Any]:
+        return self._workflow.task({"celery": step}, self._options, name=step["name"])
+
+
+def _opened(recording: Any) -> dict[str, Any]:
+    """Return a recording without its compression. Raises PermanentError."""
+    if isinstance(recording, dict) and recording.keys() == {"compressed"}:
+        reader = zlib.decompressobj()
+        text = reader.decompress(b64decode(recording["compressed"]), MAX_RECORDING_BYTES)
+        if not reader.eof:
+            raise PermanentError(
+                f"the messages of a canvas have more than {MAX_RECORDING_BYTES} bytes: split it"
+            )
+        recording = json.loads(text)
+    if not isinstance(recording, dict) or "messages" not in recording:
+        raise PermanentError(
+            "a Celery worker with the hook of an earlier release has executed a task, and continues the canvas by "
+            "itself: upgrade tocsin or tocsin-track there"
         )
-
-    def _start_callback(self, node: Node, previous: Sequence[Any]) -> None:
-        async def callback() -> None:
-            try:
-                await self._run(node, previous)
-            except ActivityError as error:
-                if not self._workflow.is_replaying:
-                    logging.getLogger(LOGGER_NAME).error(
-                        "canvas_callback_failed run_id=%s: %s", self._workflow.run_id, error
-                    )
-
-        self._callbacks.append(asyncio.create_task(callback()))
+    return recording
 
 
-def signature_request(signature: Any, options: ActivityOptions) -> Callable[[], Awaitable[Any]]:
-    """Return a function that executes a signature and returns its typed result. Raises TypeError and ValueError."""
-    if options.heartbeat_sec is not None:
-        raise ValueError(NO_HEARTBEAT)
-    root = checked_plan(celery_values.encode_signature(signature))
-    execution = CanvasExecution(options, needs_app=True)
-
-    async def request() -> Any:
-        return celery_values.decode(await execution.run(root))
-
-    return request
-
-
-def _report(error: ActivityError) -> Mapping[str, Any]:
-    """Return what `tocsin_track` has reported of a failure."""
-    return error.details if isinstance(error.details, Mapping) else {}
+def _with_call(source: Message, name: str, subject: str, call: dict[str, Any]) -> Message:
+    """Return the message for a task of the hook, with the queue, the headers and the serializer of `source`."""
+    return {
+        "name": name,
+        "id": str(uuid5(NAMESPACE_URL, f"{name}/{subject}")),
+        "app": source["app"],
+        "hasFollowers": False,
+        "envelope": source["envelope"],
+        "contentType": source.get("contentType") or source["body"][0],
+        "call": call,
+    }
 
 
-def _exception(name: str, message: str) -> dict[str, Any]:
-    """Return one of its exceptions as Celery's result backends store it."""
-    return {"exc_module": "celery.exceptions", "exc_type": name, "exc_message": [message]}
+def _failure(error: ActivityError) -> dict[str, Any]:
+    """Return what the hook has reported of a failure; for any other failure, an exception of Celery."""
+    report = error.details if isinstance(error.details, Mapping) else {}
+    own = {"exc_module": "celery.exceptions", "exc_type": "TaskError", "exc_message": [error.error]}
+    facts = {name: report[name] for name in ("state", "traceback") if name in report}
+    return {**facts, "exception": json.dumps(report.get("exception", own))}
 
 
-def _first_calls(node: Node) -> Iterator[Call]:
-    """Yield the calls whose errbacks apply if a chord with this body fails."""
-    match node:
-        case Call():
-            yield node
-        case Chain([first, *_]) | Chord(body=first):
-            yield from _first_calls(first)
-        case Group(members):
-            for member in members:
-                yield from _first_calls(member)
+def _leaves(ids: Any) -> Iterator[str]:
+    if isinstance(ids, list):
+        for item in ids:
+            yield from _leaves(item)
+    elif ids is not None:
+        yield ids
+
+
+def _or_last(index: int | None) -> float:
+    return inf if index is None else index

@@ -1,6 +1,6 @@
-"""Plan of a Celery canvas: its tasks with their options, and the way that results take between them. Pure.
+"""Plan of a Celery canvas of release 0.4.0: its tasks with their options, and the way of their results. Pure.
 
-The rules are those of Celery's `apply_async`, and a test compares the two on generated canvases:
+The rules are those of Celery's `apply_async`:
 
 - A chain gives its options to its first step, `link` and `task_id` to its last, and `link_error` to all.
 - A group gives its options to all members. A chord also gives them to its body, except for a delay.
@@ -94,39 +94,6 @@ def plan(signature: Signature) -> Node:
             f"{signature!r:.80} is not a Celery signature: write task.s(…), or a chain, group or chord"
         )
     return _node(_chunks(signature) if _kind(signature) == "chunks" else signature, {})
-
-
-def checked_plan(signature: Signature) -> Node:
-    """Return the plan of a new canvas. Raises ValueError, also for mistakes that would show only after some tasks."""
-    root = plan(signature)
-    for node in walk(root):
-        if isinstance(node, Call):
-            node.task(())
-        elif isinstance(node, Chain) and any(map(_ends_with_group, node.steps[:-1])):
-            raise ValueError(
-                "a chord whose body is a group has further steps, which Celery would run once for each member: "
-                "write chord(header, chord(members, next_step))"
-            )
-    return root
-
-
-def walk(node: Node) -> Iterator[Node]:
-    """Yield a node and all nodes in it."""
-    yield node
-    match node:
-        case Call(links=parts) | Chain(parts) | Group(parts):
-            pass
-        case Chord(header, body):
-            parts = (header, body)
-    for part in parts:
-        yield from walk(part)
-
-
-def _ends_with_group(node: Node) -> bool:
-    match node:
-        case Chord(body=last) | Chain([*_, last]):
-            return _ends_with_group(last)
-    return isinstance(node, Group)
 
 
 def _kind(signature: Signature) -> str:

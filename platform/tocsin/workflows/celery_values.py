@@ -7,27 +7,34 @@ infinities, which PostgreSQL cannot store as JSON, get the same form here and in
 from __future__ import annotations
 
 import json
+from base64 import b64decode
 from collections import UserList
 from collections.abc import Callable, Mapping
+from importlib import import_module
 from typing import Any
 
 # Marks these values in the result of a canvas, because another workflow may return `__type__` as its own data.
 RESULT_TAG = "tocsin/celery"
 _KEYS, _FLOAT = ("__type__", "__value__"), "tocsin.float"
+_JSON, _SERIALIZED = "application/json", "tocsin.serialized"
 
 
 def encode(value: Any) -> Any:
     """Return a value as JSON. Raises TypeError if Celery's JSON serializer cannot write it."""
     text = _kombu().dumps(_with_lists(value))
-    return json.loads(text, parse_constant=lambda name: dict(zip(_KEYS, (_FLOAT, name), strict=True)))
+    return json.loads(text, parse_constant=_float)
 
 
-def encode_signature(signature: Any) -> Any:
-    """Return a canvas as JSON. Raises TypeError, also for an argument that only its task's pickle keeps unchanged."""
-    if not isinstance(signature, Mapping):
+def check_signature(signature: Any) -> None:
+    """Raise TypeError unless this is a signature or a canvas."""
+    if not isinstance(signature, Mapping) or not isinstance(signature.get("task"), str):
         raise TypeError(
             f"{signature!r:.80} is not a Celery signature: write task.s(…), or a chain, group or chord"
         )
+
+
+def encode_signature(signature: Any) -> Any:
+    """Return a canvas as JSON. Raises TypeError, also for an argument that only its task's serializer keeps."""
     document, pending = encode(signature), [signature]
     app = getattr(signature, "app", None)
     while app is not None and pending:
@@ -37,7 +44,7 @@ def encode_signature(signature: Any) -> Any:
         default = getattr(app.tasks.get(part["task"]), "serializer", app.conf.task_serializer)
         if part.get("subtask_type"):
             nested += [kwargs.get(name) for name in ("tasks", "header", "body")]
-        elif options.get("serializer", default) == "pickle" and not part["task"].startswith("celery."):
+        elif options.get("serializer", default) != "json" and not part["task"].startswith("celery."):
             for value in (*part.get("args", ()), *kwargs.values()):
                 if decode(encode(value)) != value:
                     raise TypeError(
@@ -52,6 +59,22 @@ def encode_signature(signature: Any) -> Any:
 def decode(value: Any) -> Any:
     """Return the value of `encode`. A type that this process has not registered stays encoded."""
     return _map_objects(value, _decode_object)
+
+
+def of_payload(payload: list[Any]) -> Any:
+    """Return a task's result in the form of `encode`. That of another serializer stays a payload."""
+    content_type, _, data = payload
+    if content_type != _JSON:
+        return dict(zip(_KEYS, (_SERIALIZED, payload), strict=True))
+    text = b64decode(data["base64"]) if isinstance(data, dict) else data
+    return json.loads(text, parse_constant=_float)
+
+
+def unpack(payload: list[Any], app: Any) -> Any:
+    """Return a task's result as the result backend of this app would."""
+    if payload[0] == _JSON or app is None:
+        return decode(of_payload(payload))
+    return import_module("tocsin_tasks.celery_tasks.recording").unpack(payload, app)
 
 
 def to_result(value: Any) -> Any:
@@ -77,6 +100,10 @@ def from_result(result: Any) -> Any:
         return item
 
     return _map_objects(result, restore)
+
+
+def _float(name: str) -> dict[str, str]:
+    return dict(zip(_KEYS, (_FLOAT, name), strict=True))
 
 
 def _kombu() -> Any:

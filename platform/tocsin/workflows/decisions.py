@@ -369,10 +369,10 @@ class Decisions(ABC):
             self._seq_after_error = seq
             raise
 
-    def task(self, task: dict[str, Any], options: ActivityOptions) -> asyncio.Future[Any]:
-        """Request a task of another kind: an HTTP call, a container, a Celery task."""
+    def task(self, task: dict[str, Any], options: ActivityOptions, name: str = "") -> asyncio.Future[Any]:
+        """Request a task of another kind: an HTTP call, a container, a Celery task. The default name is the kind."""
         document = options.model_dump(mode="json", exclude_unset=True)
-        fields = {"name": next(iter(task)), "task": task, "options": document}
+        fields = {"name": name or next(iter(task)), "task": task, "options": document}
         future = self._request(None, fields, options)
         has_limit = options.schedule_to_start_sec is not None or options.schedule_to_close_sec is not None
         # Histories before 0.4.0 have no timers for tasks.
@@ -602,11 +602,17 @@ class Decisions(ABC):
                 self.decide(Kind.PATCHED, None, name=change, **({} if is_deprecated else {"required": True}))
         return self._patched[change]
 
-    def side_effect(self, function: Callable[[], Any]) -> Any:
-        """Return the function's result from its first call, as JSON, or raise its error."""
+    def side_effect(self, function: Callable[[], Any], args: Any = None) -> Any:
+        """Return the function's result from its first call, as JSON, or raise its error.
+
+        `args` are the values that the result depends on. A replay compares them, and a repair calls the function
+        again if they were corrected.
+        """
         self.may_decide()
-        recorded = self._notes.get(self._seq + 1) or (self._script and self._script.note())
-        return self._decide_note(recorded or self._note(function))
+        recorded = self._notes.get(self._seq + 1)
+        if recorded is None and self._script and (note := self._script.note()) and note.get("args") == args:
+            recorded = note
+        return self._decide_note((recorded or self._note(function)) | ({"args": args} if args else {}))
 
     def _decide_note(self, note: dict[str, Any]) -> Any:
         self.volatile()

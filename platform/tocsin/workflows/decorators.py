@@ -270,7 +270,7 @@ class WorkflowApi:
         """
         from tocsin.model.task import Task
         from tocsin.workflows.canvas_execution import OPTIONS as CELERY_OPTIONS
-        from tocsin.workflows.canvas_execution import signature_request
+        from tocsin.workflows.celery_signatures import signature_request
 
         is_signature = (
             task.keys() == {"celery"} and isinstance(task["celery"], dict) and "task" in task["celery"]
@@ -281,10 +281,12 @@ class WorkflowApi:
         refuse_long_attempt(limits, "workflow.task", "split the work, or use an activity with heartbeats")
         if not limits.record_args:
             raise ValueError("workflow.task always records its task: remove record_args, or use an activity")
-        if limits.non_retryable:
-            raise ValueError("non_retryable applies only to activities: use no_retry_on in retry_policy")
         if is_signature:
             return when_awaited(signature_request(task["celery"], limits))
+        if limits.non_retryable:
+            raise ValueError(
+                "non_retryable needs an activity or a signature: use no_retry_on in retry_policy"
+            )
         document = Task.model_validate(task).model_dump(mode="json", by_alias=True, exclude_unset=True)
         current_workflow = current("workflow.task")
         current_workflow.may_decide()

@@ -342,7 +342,7 @@ class Simulation:
 
     def _execute(self, run: SimulatedRun, request: Event) -> list[Event]:
         """Execute an activity or let a child begin; return the workflow's new events if that takes no time."""
-        stand_in = self._stand_ins.get(request.data["name"])
+        stand_in = self._stand_ins.get(next(iter(request.data.get("task", ())), request.data["name"]))
         if stand_in is stand_ins.no_worker:
             return []
         if request.kind is Kind.ACTIVITY_WANTED:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 from uuid import uuid4
 
-from tocsin.model.celery_task import OPTIONS_HEADER
+from tocsin.model.celery_task import is_step_of_canvas
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
 from tocsin.model.task import KINDS
@@ -152,8 +152,8 @@ def _options(request: Event) -> ActivityOptions:
 def _call(request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext) -> Any:
     name = request.data["name"]
     if "task" in request.data:
-        if OPTIONS_HEADER in request.data["task"].get("celery", {}).get("headers", ()):
-            return celery_stand_in.execute(request.data["task"]["celery"], stand_in, context.info.run_id)
+        if is_step_of_canvas(request.data["task"]):
+            return celery_stand_in.execute(request.data["task"]["celery"], stand_in)
         assert stand_in is not None, f"add a stand-in for the task: activities={{{name!r}: …}}"
         return data.to_json(stand_in(request.data["task"][name]))
     is_elsewhere = stand_in is not None and name not in activities

@@ -1,7 +1,11 @@
 """Decides whether this process may send a Celery task: only its own app has the task's routes, serializer and broker.
 
-The job of a beat entry names its app. Any other task belongs to the apps of its pool that have a task of its name, or
-else, unless it names a queue, to those of its team. Apps of the run's team take precedence over those of others.
+The job of a beat entry and the step of a canvas name their app. Any other task belongs to the apps of its pool that
+have a task of its name, or else, unless it names a queue, to those of its team. Apps of the run's team take
+precedence over those of others.
+
+A workflow worker with an app publishes a step to the queue of the step's app. Any other run reaches that queue
+through the first worker that gets it.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from threading import Lock
 import psycopg
 
 from tocsin import clock
+from tocsin.config.queues import app_release, release_pool
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.attempts.records import Claimed
@@ -27,12 +32,21 @@ _OUTAGE_CACHE_SECONDS = 60.0
 DATABASE_ERRORS = (psycopg.Error, ShardUnavailableError)
 
 
+class OtherWorkerError(Exception):
+    """A task that only another app, or another version of this one, can send. `release` leads to its workers."""
+
+    def __init__(self, message: str, release: str | None = None) -> None:
+        super().__init__(message)
+        self.release = release
+
+
 class AppDirectory:
     """Cached view of the registered apps. Used by several threads."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings, self._lock = settings, Lock()
         self._apps: list[RegisteredApp] | None = None
+        self._served_pools: set[str] = set()
         self._expires_at = -inf
 
     def register(self, name: str, tasks: Sequence[str]) -> None:
@@ -42,29 +56,48 @@ class AppDirectory:
             celery_apps.register(conn, settings.namespace, name, tasks, settings.pool_names)
         self._expires_at = -inf
 
-    def obstacle(
-        self, claimed: Claimed, own_app: str | None, task: str, *, has_task: bool, has_queue: bool
-    ) -> str | None:
-        """Return why this process, whose app has this name, must not send the task; None if it may."""
+    def check(
+        self,
+        claimed: Claimed,
+        own_app: str | None,
+        task: str,
+        *,
+        app: str | None,
+        has_task: bool,
+        has_queue: bool,
+    ) -> None:
+        """Raise OtherWorkerError if this process must not send the task. `app` is the one that the run names."""
         namespace = self._settings.namespace
-        is_own = claimed.beat_app == own_app if claimed.beat_app else has_task
+        is_own = app == own_app if app else has_task
         if is_own and claimed.namespace == namespace:
-            return None
-        if claimed.beat_app and not is_own:
-            return _needs(claimed.beat_app)
-        if (registered := self._registered()) is None:
-            return "the Celery apps of the other workers are unknown, because the first shard is unavailable"
-        apps = [app for app in registered if app.pool == claimed.pool]
-        if claimed.beat_app:
-            owners = [app for app in apps if app.name == claimed.beat_app]
+            return
+        registered = self._registered()
+        if app and not is_own and (claimed.beat_app or any(other.name == app for other in registered or ())):
+            raise self._needs(claimed, app)
+        if registered is None:
+            raise OtherWorkerError(
+                "the Celery apps of the other workers are unknown, because the first shard is unavailable"
+            )
+        apps = [other for other in registered if other.pool == claimed.pool]
+        if app and is_own:
+            owners = [other for other in apps if other.name == app]
         else:
-            owners = [app for app in apps if task in app.tasks]
+            owners = [other for other in apps if task in other.tasks]
             if not owners and not has_queue:
-                owners = [app for app in apps if app.namespace == claimed.namespace]
-        owners = [app for app in owners if app.namespace == claimed.namespace] or owners
-        if not owners or any((app.namespace, app.name) == (namespace, own_app) for app in owners):
-            return None
-        return _needs(owners[0].name, owners[0].namespace)
+                owners = [other for other in apps if other.namespace == claimed.namespace]
+        owners = [other for other in owners if other.namespace == claimed.namespace] or owners
+        if owners and not any((other.namespace, other.name) == (namespace, own_app) for other in owners):
+            raise self._needs(claimed, owners[0].name, owners[0].namespace)
+
+    def _needs(self, claimed: Claimed, app: str, namespace: str = "default") -> OtherWorkerError:
+        team = "" if namespace == "default" else f" and TOCSIN_NAMESPACE={namespace}"
+        release = app_release(app)
+        is_shorter = release != claimed.release and release_pool(claimed.pool, release) in self._served_pools
+        return OtherWorkerError(
+            f"the task belongs to the Celery app {app!r}: "
+            f"start its celery beat, or a worker with it in TOCSIN_CELERY_APP{team}",
+            release if is_shorter else None,
+        )
 
     def _registered(self) -> list[RegisteredApp] | None:
         with self._lock:
@@ -72,17 +105,12 @@ class AppDirectory:
                 seconds = _CACHE_SECONDS
                 try:
                     with connect(self._settings.shards.shards[0].url) as conn:
-                        self._apps = celery_apps.recent(conn)
+                        self._apps, self._served_pools = (
+                            celery_apps.recent(conn),
+                            celery_apps.served_pools(conn),
+                        )
                 except DATABASE_ERRORS as error:
                     log.warning("celery_apps_read_failed error=%s", " ".join(str(error).split()))
                     seconds = _CACHE_SECONDS if self._apps is None else _OUTAGE_CACHE_SECONDS
                 self._expires_at = clock.monotonic() + seconds
             return self._apps
-
-
-def _needs(app: str, namespace: str = "default") -> str:
-    team = "" if namespace == "default" else f" and TOCSIN_NAMESPACE={namespace}"
-    return (
-        f"the task belongs to the Celery app {app!r}: "
-        f"start its celery beat, or a worker with it in TOCSIN_CELERY_APP{team}"
-    )

@@ -14,34 +14,34 @@ context variables: the app's code there has never had to be thread-safe.
 With `completion: callback` the message has the run's address and one-time token (`tracking`), and the run waits for
 the report, as after an HTTP call that was answered with 202 (`tocsin.store.attempts.callbacks`).
 
+The step of a canvas is sent as Celery has built it (`stored_messages`). If it has not begun within its timeout, it is
+not sent again while its queue has messages. An empty queue means a loss, since workers report what they hold.
+
 Weaknesses: without a callback the message is not tracked beyond the broker. Every reader of the team's broker can
 report. A worker that dies between sending and recording sends again with the next attempt.
-
-After an outage of the team's broker, `catchUp` of an entry's job decides which missed times are sent. The runs of an
-outage wait in the database, so without this rule an entry that runs every second would be sent hundreds of times at
-once when the broker is back. The outage of an entry begins with the first time that could not be sent. Each process
-remembers that for itself.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from threading import Lock
 from typing import Any, TypeVar
-from uuid import NAMESPACE_URL, UUID, uuid5
+from uuid import NAMESPACE_URL, uuid5
 
 from celery import Celery
 from celery.app.utils import find_app
 from kombu.exceptions import EncodeError
 
-from tocsin import clock, schedules
+from tocsin import clock
 from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
@@ -53,16 +53,17 @@ from tocsin.model.celery_task import (
     ROW_NAME,
     RUN_HEADER,
     CeleryTask,
+    is_step_of_canvas,
 )
-from tocsin.model.job import CatchUpPolicy
-from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import Reason
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.records import Claimed
+from tocsin.store.runs.output import Output
 from tocsin.telemetry import traces
-from tocsin_tasks.celery_tasks.app_directory import AppDirectory
+from tocsin_tasks.celery_tasks.app_directory import AppDirectory, OtherWorkerError
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
+from tocsin_tasks.celery_tasks.missed_times import MissedTimes
 from tocsin_tasks.celery_tasks.open_producer import (
     BrokerError,
     has_queue,
@@ -71,12 +72,15 @@ from tocsin_tasks.celery_tasks.open_producer import (
     speaks_amqp,
 )
 from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
+from tocsin_tasks.celery_tasks.steps import ATTEMPT_HEADER
+from tocsin_tasks.celery_tasks.stored_messages import StoredStep
 from tocsin_tasks.celery_tasks.tracking import TOKEN_HEADER, URL_HEADER
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
     Cancelled,
     Outcome,
+    Resume,
     Succeeded,
     failed,
     passed_on,
@@ -89,11 +93,10 @@ T = TypeVar("T")
 _THREADS = 4
 _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
+_QUEUE_CHECK_INTERVAL = 60.0  # seconds between two looks at the queue of a step that is overdue
+_RECEIPT_TIME = 3.0  # seconds in which a worker reports a task that it has taken
+_NEEDS_APP = "only its Celery app knows the queue of {}: start a worker with TOCSIN_CELERY_APP"
 _FORGET = 60.0  # seconds after the last failed sending
-
-
-class _OtherWorkerError(Exception):
-    """A task that only another app, or another version of this one, can send."""
 
 
 class _MissedTimeError(Exception):
@@ -176,26 +179,31 @@ class CeleryRunner(Runner):
         """Send it. Only a cancellation is raised."""
         claimed = attempt.claimed
         try:
-            task = read_task(claimed)
+            is_stored = is_step_of_canvas(claimed.task)
+            task = StoredStep.model_validate(claimed.task["celery"]) if is_stored else read_task(claimed)
         except ValueError as error:
             return failed(
                 Reason.BAD_TASK, f"this worker cannot read the job's Celery task ({type(error).__name__})"
             )
-        headers = {
-            **traces.headers(claimed.lease.key, claimed.lease.attempt, claimed.lease.token),
-            **(self._callback(claimed, attempt.secret) if task.completion == "callback" else {}),
-        }
         try:
             async with asyncio.timeout(attempt.deadline - clock.monotonic()):
-                await self._in_thread(partial(self._send_own_task, task, claimed, headers))
+                if isinstance(task, StoredStep):
+                    outcome = await self._in_thread(partial(self._send_step, task, attempt))
+                else:
+                    outcome = await self._in_thread(partial(self._send_own_task, task, attempt))
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
                 Reason.TIMEOUT,
                 "the task was not sent within the timeout: the broker or the app's code does not respond",
             )
-        except _OtherWorkerError as error:
-            return passed_on(claimed, str(error))
+        except OtherWorkerError as error:
+            is_routed = error.release is not None
+            return (
+                Resume(error=str(error), begun=False, release=error.release)
+                if is_routed
+                else passed_on(claimed, str(error))
+            )
         except _MissedTimeError:
             return Cancelled(reason=Reason.REPLACED, error=MISSED_IN_OUTAGE)
         except WithdrawnError as error:
@@ -209,20 +217,91 @@ class CeleryRunner(Runner):
             return failed(Reason.CONNECTION, f"the broker did not take the message: {error}")
         self._missed.note_sent(claimed)
         self._failed = None
-        return AwaitCallback() if task.completion == "callback" else Succeeded()
+        if outcome is None:
+            await asyncio.sleep(
+                _RECEIPT_TIME
+            )  # a report meanwhile takes the run back, and voids this outcome
+            return failed(
+                Reason.TIMEOUT, "the task is lost: its queue is empty, and no Celery worker has reported it"
+            )
+        return outcome
 
     def _note_failure(self, error: str) -> None:
         now = clock.monotonic()
         self._failed = (self._failed[0] if self._failed else now, now, error)
 
-    def _callback(self, claimed: Claimed, secret: bytes) -> dict[str, str]:
+    def _headers(
+        self, claimed: Claimed, secret: bytes, task_id: str, *, reports: bool, **facts: Any
+    ) -> dict[str, str]:
+        """Return tocsin's headers. `facts` are further ones that the hook needs."""
+        lease = claimed.lease
+        headers = {**traces.headers(lease.key, lease.attempt, lease.token)}
+        if task_id != str(lease.key):
+            headers[RUN_HEADER] = str(lease.key)
+        if not reports:
+            return headers
+        url = f"{self._api}/v1/runs/{lease.key}"
+        facts |= {"taskId": str(task_id), "progressUrl": f"{url}/progress", "timeoutSec": claimed.timeout}
         return {
-            URL_HEADER: f"{self._api}/v1/runs/{claimed.lease.key}/complete",
+            **headers,
+            URL_HEADER: f"{url}/complete",
             TOKEN_HEADER: callback_token(secret),
-            **({RESULT_HEADER: "1"} if claimed.lease.of else {}),
+            ATTEMPT_HEADER: json.dumps(facts),
+            **({RESULT_HEADER: "1"} if lease.of else {}),
         }
 
-    def _send(self, task: CeleryTask, claimed: Claimed, headers: dict[str, Any]) -> None:
+    def _send_step(self, step: StoredStep, attempt: Attempt) -> Outcome | None:
+        """Send the step of a canvas unless it was sent before; return None if it seems to be lost."""
+        (app, _), claimed = self._loaded(), attempt.claimed
+        own_app = self._own_app(app)
+        if own_app is not None and step.app == (app.main or "celery"):  # a beat can have another name
+            own_app = step.app
+        has_task = own_app is not None and step.routed_name in app.tasks
+        self._directory.check(
+            claimed,
+            own_app,
+            step.routed_name,
+            app=step.app,
+            has_task=has_task,
+            has_queue=step.signature is None,
+        )
+        try:
+            if step.signature is not None:
+                if own_app is None and step.needs_app:
+                    raise OtherWorkerError(_NEEDS_APP.format(step.routed_name))
+                app.set_current()
+                renew_connections()
+                content = step.first_messages(app)
+                return Succeeded(
+                    output=Output(
+                        content=content, content_type="application/json", size=len(content), truncated=False
+                    )
+                )
+            with open_producer(self._producers) as producer:
+                if not claimed.is_sent:
+                    facts = {
+                        "step": {"nonRetryable": step.non_retryable},
+                        "isRepeated": claimed.lease.attempt > 1,
+                    }
+                    step.publish(
+                        producer, self._headers(claimed, attempt.secret, step.id, reports=True, **facts)
+                    )
+                    return AwaitCallback()
+                delay = timedelta(seconds=min(claimed.timeout, _QUEUE_CHECK_INTERVAL))
+                return (
+                    Resume(error="the task waits in its queue", delay=delay)
+                    if step.may_be_queued(producer)
+                    else None
+                )
+        except (OtherWorkerError, BrokerError):
+            raise
+        except Exception as error:
+            raise _AppError from error
+
+    def _own_app(self, app: Celery) -> str | None:
+        return None if self._entries is None else self._name_of(app)
+
+    def _send(self, task: CeleryTask, claimed: Claimed, secret: bytes = b"") -> None:
         app, entries = self._loaded()
         step = task if isinstance(task, SignatureTask) else None
         app.set_current()
@@ -231,7 +310,7 @@ class CeleryRunner(Runner):
             app.backend.on_task_call = _expect_no_result
             entry = self._entry(entries, task, claimed) if entries is not None else None
             if entry is None and task.app_entry:
-                raise _OtherWorkerError(
+                raise OtherWorkerError(
                     f"The Celery app of this worker has no entry in beat_schedule for {claimed.job_name}."
                 )
             if entry is not None and self._missed.has(claimed, clock.now()):
@@ -243,34 +322,34 @@ class CeleryRunner(Runner):
                 common: dict[str, Any] = {
                     "task_id": task_id,
                     "producer": producer,
-                    "headers": headers if task_id == run_id else {**headers, RUN_HEADER: run_id},
+                    "headers": self._headers(claimed, secret, task_id, reports=task.completion == "callback"),
                     "retry": False,
                 }
                 if entries is not None and entry is not None:
                     entries.send(entry, claimed.lease.key.scheduled_at, **common)
                 else:
-                    self._send_by_name(app, task, claimed.lease.key.scheduled_at, **common)
-        except (_OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError):
+                    # The key of a step has the time at which its workflow began.
+                    due_at = clock.now() if claimed.lease.of else claimed.lease.key.scheduled_at
+                    self._send_by_name(app, task, due_at, **common)
+        except (OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError):
             raise
         except Exception as error:
             raise _AppError from error
 
-    def _send_own_task(self, task: CeleryTask, claimed: Claimed, headers: dict[str, Any]) -> None:
-        """Send the task, or raise _OtherWorkerError if it belongs to an app that this process lacks."""
-        app, _ = self._loaded()
+    def _send_own_task(self, task: CeleryTask, attempt: Attempt) -> Outcome:
+        """Send the task, or raise OtherWorkerError if it belongs to an app that this process lacks."""
+        (app, _), claimed = self._loaded(), attempt.claimed
         step = task if isinstance(task, SignatureTask) else None
-        own_app = None if self._entries is None else self._name_of(app)
+        own_app = self._own_app(app)
         name, is_routed = step.routed_name if step else task.name, bool(task.queue)
         has_task = own_app is not None and name in app.tasks
-        if obstacle := self._directory.obstacle(
-            claimed, own_app, name, has_task=has_task, has_queue=is_routed
-        ):
-            raise _OtherWorkerError(obstacle)
+        self._directory.check(
+            claimed, own_app, name, app=claimed.beat_app, has_task=has_task, has_queue=is_routed
+        )
         if step and step.needs_app and own_app is None and not is_routed:
-            raise _OtherWorkerError(
-                f"only its Celery app knows the queue of {name}: start a worker with TOCSIN_CELERY_APP"
-            )
-        self._send(task, claimed, headers)
+            raise OtherWorkerError(_NEEDS_APP.format(name))
+        self._send(task, claimed, attempt.secret)
+        return AwaitCallback() if task.completion == "callback" else Succeeded()
 
     def _entry(self, entries: BeatEntries, task: CeleryTask, claimed: Claimed) -> Any:
         """Return the entry from which the job was made, as it is now, or None. Raises WithdrawnError."""
@@ -310,7 +389,7 @@ class CeleryRunner(Runner):
     def _loaded(self) -> tuple[Celery, BeatEntries | None]:
         """Return the app with its modules, and its entries if it is the team's own. Used by several threads.
 
-        Raises _OtherWorkerError if the import fails: the task can be sent after a corrected deployment.
+        Raises OtherWorkerError if the import fails: the task can be sent after a corrected deployment.
         """
         with self._loading:
             if self._app is None:
@@ -320,11 +399,20 @@ class CeleryRunner(Runner):
                     self._import_error = (
                         f"the worker cannot load its Celery app: {type(error).__name__}: {error}"
                     )
-                    raise _OtherWorkerError(self._import_error) from error
+                    raise OtherWorkerError(self._import_error) from error
                 self._entries = BeatEntries(app) if self._team_app or self._settings.celery_app else None
                 self._producers = producer_pool(app, _THREADS)
                 self._app = app
             return self._app, self._entries
+
+
+def app_names(settings: Settings, beat: BeatProcess | None) -> set[str]:
+    """Return the names under which this process sends the tasks of an app."""
+    names = {beat.name} if beat else set()
+    if settings.celery_app:
+        with suppress(Exception):  # the runner reports it
+            names.add(app_of(settings).main or "celery")
+    return names
 
 
 def task_id_of(run_id: str, settings: Settings) -> str:
@@ -371,42 +459,3 @@ def app_of(settings: Settings) -> Celery:
         app.conf.broker_transport_options = settings.broker_options
         app.conf.broker_use_ssl = topology.tls_options(settings, settings.broker_urls[0]) or None
     return app
-
-
-class MissedTimes:
-    """Scheduled times that are not sent any more. Used by several threads."""
-
-    def __init__(self) -> None:
-        self._unsent: dict[UUID, datetime] = {}  # first time of the job that could not be sent
-        self._dropped: dict[UUID, datetime] = {}  # earlier times of the job are not sent
-
-    def has(self, claimed: Claimed, now: datetime) -> bool:
-        """Return whether a newer time of the job is sent instead of this one."""
-        if claimed.catch_up is None or claimed.catch_up["schedule"] is None:
-            return False
-        job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
-        if job in self._dropped and scheduled_at < self._dropped[job]:
-            return True
-        policy = CatchUpPolicy.model_validate(claimed.catch_up.get("catchUp") or {})
-        first = min(scheduled_at, self._unsent.get(job, scheduled_at))
-        if now - first <= timedelta(seconds=policy.window_sec):
-            return False
-        schedule = schedules.parse(claimed.catch_up["schedule"])
-        now -= schedule.jitter  # no time is late before its jitter has passed
-        decision = decide_catch_up(schedule, policy, first, now)
-        while decision.fire is None and decision.next is not None and decision.next <= now:
-            decision = decide_catch_up(schedule, policy, decision.next, now)  # excluded days come one by one
-        if decision.fire == first:
-            return False
-        self._unsent.pop(job, None)
-        self._dropped[job] = decision.fire or now
-        return scheduled_at < self._dropped[job]
-
-    def note_failed(self, claimed: Claimed) -> None:
-        """Remember that the broker did not take the task."""
-        job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
-        self._unsent[job] = min(scheduled_at, self._unsent.get(job, scheduled_at))
-
-    def note_sent(self, claimed: Claimed) -> None:
-        """Forget the outage: the broker takes messages again."""
-        self._unsent.pop(claimed.lease.key.job_id, None)

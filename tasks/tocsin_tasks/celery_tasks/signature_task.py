@@ -1,4 +1,4 @@
-"""Task that a workflow has made from a Celery signature (`tocsin.workflows.canvas_plan`)."""
+"""Task that a workflow of release 0.4.0 has made from a Celery signature (`tocsin.workflows.canvas_plan`)."""
 
 from __future__ import annotations
 

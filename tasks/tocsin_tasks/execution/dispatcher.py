@@ -112,7 +112,8 @@ class Dispatcher:
                 outcome = passed_on(
                     attempt.claimed, f"this worker does not serve the pool {attempt.claimed.own_pool!r}"
                 )
-            elif attempt.claimed.release not in (None, self._release):  # moved since its message was sent
+            elif kind in (WORKFLOW, ACTIVITY) and attempt.claimed.release not in (None, self._release):
+                # Moved since its message was sent.
                 outcome = passed_on(attempt.claimed, f"it belongs to the release {attempt.claimed.release}")
             elif attempt.claimed.hold and kind != WORKFLOW and not _has_begun(attempt.claimed, runner):
                 outcome = held(attempt.claimed)  # the runner of workflows knows whether a child has begun

@@ -82,6 +82,7 @@ class Resume(Struct, frozen=True, kw_only=True):
     delay: timedelta = _NO_DELAY
     begun: bool = True  # False: this worker could not start it
     suspension: Suspension | None = None
+    release: str | None = None  # whose workers can start it
     traceback: Any = None
 
 
@@ -183,6 +184,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
                 error=outcome.error,
                 delay=outcome.delay,
                 suspension=outcome.suspension,
+                release=outcome.release,
                 traceback=outcome.traceback,
             )
         case WorkflowDecided(workflow_task=workflow_task):

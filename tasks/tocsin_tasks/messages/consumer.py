@@ -151,6 +151,7 @@ class ExecutorStep(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def start(self, worker: Any) -> None:
         """Start the executor, before the consumer starts."""
+        worker.app.add_queues_of_apps()
         worker.app.start_executor(tuple(worker.app.amqp.queues.consume_from))
 
     def stop(self, worker: Any) -> None:

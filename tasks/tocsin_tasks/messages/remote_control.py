@@ -3,7 +3,8 @@
 RabbitMQ 4 keeps the exclusive queue of a dead broker locked until that broker returns. A worker that declared the
 same name on another broker would be refused, and would consume nothing meanwhile.
 
-Flower shows runs as tasks, so the commands `revoke` and `terminate` cancel runs.
+Flower shows runs as tasks, so the commands `revoke` and `terminate` cancel runs. A worker that has the team's app
+answers only a `ping` with its name: otherwise the health check of that app would pass without any Celery worker.
 """
 
 from __future__ import annotations
@@ -32,6 +33,12 @@ class _RenewingMailbox(Mailbox):
 
 class _Node(Node):
     state: Any
+
+    def handle_message(self, body: dict[str, Any], message: Any = None) -> Any:
+        is_for_all = not (body.get("destination") or body.get("pattern"))
+        if body.get("method") == "ping" and is_for_all and self.state.app.settings.celery_app:
+            return None
+        return super().handle_message(body, message)  # type: ignore[no-untyped-call]
 
     def handle(self, method: str, arguments: dict[str, Any] | None = None) -> Any:
         reply = super().handle(method, arguments)  # type: ignore[no-untyped-call]

@@ -6,11 +6,13 @@ from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
+from tocsin.model.celery_task import is_step_of_canvas
 from tocsin.store.workflows.links import LINK
 from tocsin.workflows import children, definitions
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.definitions import ActivityOptions
+from tocsin.workflows.errors import PermanentError, class_name
 from tocsin.workflows.history import Event, Kind
 
 WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
@@ -30,6 +32,9 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
     if "task" in data:
         options = ActivityOptions.model_validate(data["options"])
         call: dict[str, Any] = {name: data[name] for name in ("task", "runId") if name in data}
+        if is_step_of_canvas(call["task"]):
+            final_errors = {"nonRetryable": [*options.non_retryable, class_name(PermanentError)]}
+            call |= {"task": {"celery": call["task"]["celery"] | final_errors}, "reportsStart": True}
         return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
     if "options" in data:
         options = ActivityOptions.model_validate(data["options"])

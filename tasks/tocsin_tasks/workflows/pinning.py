@@ -14,9 +14,11 @@ from math import inf
 from msgspec.structs import replace
 
 from tocsin import clock
+from tocsin.config.queues import app_release
 from tocsin.config.settings import Settings
 from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
+from tocsin.model.celery_task import is_step_of_canvas
 from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Releases
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.cluster import releases
@@ -39,19 +41,20 @@ class Placement:
     successor: str | None = None  # the current release, if it is another one
     fallback: str | None = None  # gets the workflow if its history does not fit
     pools: frozenset[str] = frozenset()  # in which the application has workers with a release
+    has_celery_app: bool = False  # otherwise the Celery app of a step may have no worker of its own
 
     def inherited_by(self, child: ChildRun) -> ChildRun:
-        """Return an activity or child with the release of its workflow, if that has its code."""
+        """Return a run with the release of its workflow, if that has its code, or with that of its Celery app."""
         ((kind, task),) = child.definition["task"].items()
+        if is_step_of_canvas(child.definition["task"]):
+            release = app_release((self.has_celery_app and task["app"]) or "")
+            return replace(child, definition=child.definition | {"release": release})
         has_code = (kind == ACTIVITY and task["name"] in definitions.activities) or (
             kind == WORKFLOW and _is_own(task["name"])
         )
         if self.own is None or not has_code or child.definition.get("pool") not in (None, *self.pools):
             return child
         return replace(child, definition=child.definition | {"release": self.own})
-
-
-_UNPINNED = Placement()
 
 
 class ReleaseDirectory:
@@ -62,6 +65,7 @@ class ReleaseDirectory:
         shard = settings.shards.shards[0]
         self._connection = ShardConnection(shard.dsn, shard.name)
         self._sources: list[str] = []  # read once, since a deployment may replace the files
+        self._unpinned = Placement(has_celery_app=bool(settings.celery_app))
         self._lock = asyncio.Lock()
         self._releases = Releases()
         self._valid_until = self._registered_until = -inf
@@ -79,14 +83,15 @@ class ReleaseDirectory:
     async def placement(self, claimed: Claimed) -> Placement:
         """Return the releases for a claimed workflow. Raises ShardUnavailableError if they were never read."""
         if not self._name:
-            return _UNPINNED
+            return self._unpinned
         await self._refresh()
         task = claimed.task[WORKFLOW]
         function = task["args"][1] if task["name"] == QUERY_ENDED else task["name"]
         own, candidates = self._releases.get(self._name), self._releases.having(function, claimed.pool)
         if own is None or not (candidates or claimed.release):
-            return _UNPINNED
+            return self._unpinned
         return Placement(
+            has_celery_app=self._unpinned.has_celery_app,
             own=own.name,
             successor=candidates[0].name if candidates and candidates[0] is not own else None,
             fallback=self._releases.fallback(own.name, function, claimed.pool),

@@ -1,8 +1,10 @@
 """Workflow whose steps are the Celery tasks of `canvas_shop`."""
 
+import os
 from decimal import Decimal
+from pathlib import Path
 
-from canvas_shop import app
+from canvas_shop import TENANT, app
 from tocsin import ActivityError, activity, workflow
 
 echo, decline = app.tasks["echo"], app.tasks["decline"]
@@ -22,4 +24,23 @@ async def checkout() -> list:
         await workflow.task(celery=decline.s(case="steps"), options={"max_attempts": 1})
     except ActivityError as error:
         failure = [error.activity, error.type]
+    TENANT.set("acme")
+    await workflow.task(celery=app.tasks["sealed"].s({7: (1, 2)}, case="context"))
     return [repr(price), text, failure, await wait_for_task()]
+
+
+@workflow
+async def two_steps(case: str) -> str:
+    return await workflow.task(
+        celery=echo.s(await workflow.task(celery=app.tasks["gated"].s(case=case)), case=case)
+    )
+
+
+UPLOAD = Path(os.environ.get("UPLOAD_PATH", ""))
+
+
+@workflow
+async def upload() -> None:
+    await workflow.task(celery=app.tasks["sealed"].s(Path("kept.pdf"), case="upload"))
+    signature = app.tasks["fragile"].s(UPLOAD, case="upload").set(serializer="sealed")
+    await workflow.task(celery=signature, options={"max_attempts": 1})

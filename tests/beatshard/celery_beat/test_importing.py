@@ -34,7 +34,7 @@ def test_imported_job_sends_the_message_of_its_entry(runner: CeleryRunner) -> No
         assert each.job.task is not None
         assert each.job.task.celery is not None
         # No entry has this name, so the message depends on the job only.
-        runner._send(each.job.task.celery, claimed_run("own", datetime.now(UTC)), {})
+        runner._send(each.job.task.celery, claimed_run("own", datetime.now(UTC)))
         (sent,) = map(_comparable, queued_messages())
         if sent != expected:
             different[each.entry] = (expected, sent)

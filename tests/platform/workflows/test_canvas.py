@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 from celery import Celery, chain, chord, group
 
+import tocsin_tasks
 from tests.support.processes import team_worker
 from tests.support.workflows import Shop, result
-from tocsin import durable
+from tocsin import durable, workflow
 from tocsin.testing import Environment
 from tocsin.workflows.canvas import canvas
 from tocsin.workflows.testing import no_worker, run
+from tocsin_tasks.celery_tasks.recording import record
 
 PROJECT = """
     import os
@@ -33,7 +35,7 @@ PROJECT = """
     def total(numbers):
         return sum(numbers)
 """
-app = Celery("team", set_as_current=False)
+app = tocsin_tasks.track(Celery("team", set_as_current=False))
 
 
 @app.task(name="team.add")
@@ -44,6 +46,11 @@ def add(*numbers: int) -> int:
 @app.task(name="team.total")
 def total(numbers: list[int]) -> int:
     return sum(numbers)
+
+
+@pytest.fixture(autouse=True)
+def current_app(monkeypatch) -> None:
+    monkeypatch.setattr("celery._state._tls.current_app", app)
 
 
 def _locally(task: dict[str, Any]) -> Any:
@@ -60,6 +67,7 @@ def _locally(task: dict[str, Any]) -> Any:
         (chord([add.s(n) for n in range(5)], total.s()), 10),
         (chain(add.s(1), group(add.s(1), add.s(2)), total.s()), 5),
         (chain(add.s(1), chord([add.s(1), add.s(2)], total.s()), add.s(10)), 15),
+        (group([], app=app), []),
     ],
 )
 def test_canvas_runs_in_the_test_environment(signature: Any, comes_to: Any) -> None:
@@ -67,8 +75,7 @@ def test_canvas_runs_in_the_test_environment(signature: Any, comes_to: Any) -> N
     assert run(canvas, *made, activities={"celery": _locally}).result == comes_to
 
 
-def test_tasks_and_errbacks_run_in_the_environment_of_an_application(monkeypatch) -> None:
-    monkeypatch.setattr("celery._state._tls.current_app", app)
+def test_tasks_and_errbacks_run_in_the_environment_of_an_application() -> None:
     errors = []
 
     @app.task(name="team.errback", shared=False)
@@ -110,30 +117,70 @@ def test_options_of_a_signature_are_sent() -> None:
 @pytest.mark.parametrize(
     ("signature", "message"),
     [
-        (add.chunks([(1, 2)], 1) | total.s(), r"write task.chunks\(…\).group\(\)"),
-        (add.chunks([(1, 2)], 1).set(queue="gpu"), "Celery ignores the options of chunks"),
-        (chord([add.s(1)]), "the chord has no body"),
-        (add.s(1) | add.s(2).set(priority=999), "priority"),
         (add.s({1, 2}), "set is not JSON serializable"),
-        (add.s(1) | add.s((1, 2)).set(serializer="pickle"), r"JSON would change the argument \(1, 2\)"),
+        (add.s(1) | add.s((1, 2)).set(serializer="yaml"), r"JSON would change the argument \(1, 2\)"),
         ([add.s(1)], "is not a Celery signature"),
     ],
 )
-def test_canvas_is_refused_before_anything_runs(signature: Any, message: str) -> None:
-    with pytest.raises((TypeError, ValueError), match=message):
-        durable(signature)
+def test_task_of_a_job_is_refused_if_json_cannot_keep_it(signature: Any, message: str) -> None:
+    with pytest.raises(TypeError, match=message):
+        _ = durable(signature).task
+
+
+def test_eager_app_executes_a_canvas_without_a_server(monkeypatch) -> None:
+    monkeypatch.setitem(app.conf, "task_always_eager", True)
+    sums = []
+
+    @app.task(name="team.keep", shared=False)
+    def keep(numbers):
+        sums.append(total.delay(numbers).get(disable_sync_subtasks=False))
+        return sums[-1]
+
+    signature = chord([add.s(1), add.s(2)], keep.s())
+    durable(signature).start("sum", server="http://127.0.0.1:1")
+    with Environment() as environment:
+        durable(signature).start("sum")
+        assert environment.client.workflow("sum").result() == 3
+    assert sums == [3, 3]
+
+
+def test_retries_replacements_and_large_groups_run_in_the_environment() -> None:
+    @app.task(name="team.spread", bind=True, shared=False)
+    def spread(self, count):
+        if not self.request.retries:
+            raise self.retry(countdown=3600)
+        return self.replace(group(add.s(number) for number in range(count)))
+
+    with Environment() as environment:
+        durable(spread.s(200) | total.s()).start("sum")
+        assert environment.client.workflow("sum").result() == sum(range(200))
+
+
+def test_result_keeps_what_the_serializer_of_the_app_keeps(monkeypatch) -> None:
+    monkeypatch.setitem(app.conf, "result_serializer", "pickle")
+    monkeypatch.setitem(app.conf, "accept_content", ["pickle"])
+
+    @app.task(name="team.pair", shared=False, serializer="pickle")
+    def pair(*items):
+        return items
+
+    @workflow(name="team.pairs")
+    async def pairs() -> str:
+        return repr(await workflow.task(celery=chord([pair.s({1}), pair.s(2)], pair.s())))
+
+    assert run(pairs).result == "([({1},), (2,)],)"
 
 
 def test_countdown_is_a_timer_and_counts_towards_the_expiry() -> None:
     tasks: list[dict[str, Any]] = []
     made = durable(add.s(1).set(countdown=86_400, expires=86_460)).task["workflow"]["args"]
     assert run(canvas, *made, activities={"celery": tasks.append}).took == timedelta(days=1)
-    assert [task["expiresAt"] for task in tasks] == ["2026-01-02T00:01:00Z"]
+    assert [round(task["expiresSec"]) for task in tasks] == [60]
 
 
 @pytest.mark.parametrize("limit", ["schedule_to_start", "schedule_to_close"])
 def test_task_that_no_worker_sends_ends_at_its_limit(limit: str) -> None:
-    made = durable(add.s(1), **{limit: "2h"}).task["workflow"]["args"]
+    made = record(add.s(1)), durable(add.s(1), **{limit: "2h"}).options
     ended = run(canvas, *made, activities={"celery": no_worker})
     assert (ended.took, "team.add failed" in ended.error) == (timedelta(hours=2), True)
 
@@ -145,6 +192,8 @@ def test_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
     with team_worker(tmp_path, shop.platform.broker_url) as team:
         team.wait_for_line("ready")
         shop.worker(TOCSIN_API_PUBLIC_URL=url)
-        header = [add.s(n).set(queue="team") for n in range(10)]
-        run_id = durable(chord(header, total.s().set(queue="team"))).start("report", server=url)
+        caller = Celery(set_as_current=False)  # a program without the app
+        header = [caller.signature("team.add", (n,), queue="team") for n in range(10)]
+        body = caller.signature("team.total", queue="team")
+        run_id = durable(chord(header, body, app=caller)).start("report", server=url)
         assert result(shop, run_id) == 45

@@ -4,6 +4,10 @@ Their worker has left the completion to the target (`results.finish`). Such a ru
 deadline (the reaper), or by a cancel, which needs no worker. Each write is conditional on the lease, so the first one
 wins. A callback that arrives before the worker has written the hand-over ends the run as well; the worker then finds
 no lease.
+
+The Celery task of a workflow also reports that it waits or has begun (`set_state`), and its timeout counts from the
+last of these reports. If its deadline passes, its token stays valid until the run has ended or a later copy of the
+message has reported: the task may only have waited in its queue, or its report for the API.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.runs.output import Output
 from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards.wakeups import NOTIFY
-from tocsin.store.transitions import details
+from tocsin.store.transitions import attempts, details
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +45,7 @@ class Report:
     error: str | None = None
     output: Output | None = None
     retry: bool = True
+    traceback: str | None = None
 
 
 def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> bool:
@@ -48,17 +53,18 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
 
     Lock order: jobs (only with an overlap policy), runs; the trigger of a retry is new. Index: runs_pkey.
     """
-    row = conn.execute(
-        select(
-            runs.c.attempt, runs.c.task_kind, runs.c.past_attempts, runs.c.lease_token,
-            runs.c.limited.label("has_overlap_policy"),
-            runs.c.http_status, jobs.c.namespace,
-            func.extract("epoch", func.clock_timestamp() - runs.c.started_at).label("elapsed"),
-            func.coalesce(runs.c.own["retryPolicy"], jobs.c.definition["retryPolicy"]).label("policy"),
-        )
-        .join_from(runs, jobs, and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id))
-        .where(run_condition(key), runs.c.status == str(RunStatus.RUNNING))
-    ).first()  # fmt: skip
+    attempt = select(
+        runs.c.attempt, runs.c.task_kind, runs.c.past_attempts, runs.c.lease_token, runs.c.sent_token,
+        runs.c.limited.label("has_overlap_policy"),
+        runs.c.http_status, jobs.c.namespace,
+        func.extract("epoch", func.clock_timestamp() - runs.c.started_at).label("elapsed"),
+        func.coalesce(runs.c.own["retryPolicy"], jobs.c.definition["retryPolicy"]).label("policy"),
+    ).join_from(
+        runs, jobs, and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
+    ).where(run_condition(key))  # fmt: skip
+    row = conn.execute(attempt).first()
+    if row is not None and row.sent_token is not None and set_state(conn, key, token, has_begun=True):
+        row = conn.execute(attempt).first()
     stored_token = row.lease_token.bytes if row is not None and row.lease_token is not None else bytes(16)
     if not hmac.compare_digest(stored_token, token.bytes) or row is None:
         return False
@@ -75,6 +81,26 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
     ):
         conn.exec_driver_sql(NOTIFY)
     return bool(ended)
+
+
+def set_state(
+    conn: ApiConnection,
+    key: RunKey,
+    token: UUID,
+    *,
+    has_begun: bool,
+    delay: float = 0.0,
+    note: str | None = None,
+) -> bool:
+    """Store that the target has begun or waits for `delay` seconds; return False if the run does not want it."""
+    arguments = {
+        "partition": key.partition,
+        "job": key.job_id,
+        "scheduled_at": key.scheduled_at,
+        "token": token,
+    }
+    state = {"has_begun": has_begun, "delay": timedelta(seconds=delay), "note": note}
+    return conn.exec_driver_sql(attempts.TARGET_STATE, arguments | state).rowcount == 1
 
 
 def step_kind(conn: ApiConnection, key: RunKey) -> str | None:
@@ -149,6 +175,7 @@ def _result(lease: Lease, row: Any, report: Report) -> Result:
         ending=ending,
         reason=None if report.succeeded else Reason.REPORTED,
         error=report.error,
+        traceback=report.traceback,
         http_status=row.http_status,
         delay=delay,
         output=report.output,

@@ -150,6 +150,7 @@ def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
         has_messages=row.has_messages,
         hold=row.hold,
         is_workflow_job=row.is_workflow_job,
+        is_sent=bool(row.is_sent),
         start_key=row.start_key,
         first_run_id=row.first_run_id,
     )

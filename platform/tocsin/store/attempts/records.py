@@ -71,6 +71,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
         None  # `pause` or `cancel`: an unread request to the workflow that has created this run
     )
     is_workflow_job: bool = False  # a workflow of a declared job: neither a started one nor a child
+    is_sent: bool = False  # this attempt was sent before, and its target has not reported its start
     start_key: str | None = None  # see `store/workflows/starting`
     first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/identity`
 
@@ -139,6 +140,7 @@ class Result(Struct, frozen=True, kw_only=True):
     http_status: int | None = None
     delay: timedelta = timedelta(0)
     suspension: Suspension | None = None  # for RESUME and PASS_ON
+    release: str | None = None  # whose workers get the run, for PASS_ON
     poll_url: str | None = None  # URL to poll, for POLL
     sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
     output: Output | None = None

@@ -308,6 +308,7 @@ def _finish_arguments(results: Sequence[Result]) -> dict[str, Any]:
         "sent": [r.sent_secrets for r in results],
         "tracebacks": [r.traceback and json.dumps(r.traceback) for r in results],
         "suspensions": array([r.suspension for r in results]),
+        "releases": text_array([r.release for r in results]),
         "out_n": [n for n, _ in outputs],
         "out_types": [_text(o.content_type) for _, o in outputs],
         "out_sizes": [o.size for _, o in outputs],

@@ -11,6 +11,10 @@ from typing import Any, NamedTuple
 
 import psycopg
 
+from tocsin.config.queues import parse_queue
+from tocsin.config.task_kinds import APP_PREFIX
+from tocsin.model.status import Tier
+
 # Index: celery_apps_pkey. Names are only added, since two releases of an app may run together.
 _REGISTER = """
 INSERT INTO celery_apps AS a (namespace, app, pool, tasks, seen_at)
@@ -22,6 +26,10 @@ ON CONFLICT (namespace, app, pool) DO UPDATE SET seen_at = excluded.seen_at, tas
 _RECENT = (
     "SELECT namespace, app, pool, tasks FROM celery_apps WHERE seen_at > clock_timestamp() - interval '1 day'"
 )
+_SERVED = """
+SELECT DISTINCT name FROM workers, unnest(queues) name
+WHERE expires_at > clock_timestamp() AND duty = 'serving' AND strpos(name, '@' || %s) > 0
+"""
 
 
 class RegisteredApp(NamedTuple):
@@ -46,3 +54,9 @@ def recent(conn: psycopg.Connection[Any]) -> list[RegisteredApp]:
         RegisteredApp(namespace, name, pool, frozenset(tasks))
         for namespace, name, pool, tasks in conn.execute(_RECENT)
     ]
+
+
+def served_pools(conn: psycopg.Connection[Any]) -> set[str]:
+    """Return the pools of apps, as `<pool>@celery:<name>`, whose queues have workers for all tiers."""
+    served = {parse_queue(name) for (name,) in conn.execute(_SERVED, (APP_PREFIX,))}
+    return {pool for _, pool in served if all((tier, pool) in served for tier in Tier)}

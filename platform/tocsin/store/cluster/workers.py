@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from tocsin import __version__
-from tocsin.config.queues import release_of
+from tocsin.config.queues import own_kind, release_of
 from tocsin.model.status import Duty
 from tocsin.store.cluster import features
 from tocsin.store.shards.async_connections import (
@@ -46,7 +46,7 @@ async def register(
     row |= {
         "queues": list(queues),
         "down": list(down),
-        "release": max(map(release_of, queues), default="") or None,
+        "release": max((release_of(queue) for queue in queues if own_kind(queue)), default="") or None,
     }
     row |= {"version": __version__, "features": features.names()}
     ((duty, workers),) = await (await conn.execute(REGISTER, row)).fetchall()

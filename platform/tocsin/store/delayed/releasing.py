@@ -55,17 +55,17 @@ class Delivery(NamedTuple):
     is_final: bool
 
 
-def seconds_until_next(conn: Connection) -> float | None:
+def seconds_until_next(conn: Connection, other_teams: Sequence[str] = ()) -> float | None:
     """Return the seconds until the next message is due, negative if it is overdue; None without any."""
     with session_settings(conn):
-        row = conn.execute(sql.NEXT_RELEASE).fetchone()
+        row = conn.execute(sql.NEXT_RELEASE, {"other_teams": list(other_teams)}).fetchone()
     return row[0] if row else None
 
 
-def claim(conn: Connection, limit: int, max_bytes: int) -> list[DueTask]:
+def claim(conn: Connection, limit: int, max_bytes: int, other_teams: Sequence[str] = ()) -> list[DueTask]:
     """Lease the tasks that have been due the longest, and return them in the order of their times."""
     with session_settings(conn):
-        arguments = {"limit": limit, "bytes": max_bytes, "lease": LEASE}
+        arguments = {"limit": limit, "bytes": max_bytes, "lease": LEASE, "other_teams": list(other_teams)}
         rows = conn.execute(sql.CLAIM, arguments, binary=True).fetchall()
     return sorted((DueTask(*row) for row in rows), key=lambda task: task.due_at)
 

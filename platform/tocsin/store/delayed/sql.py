@@ -4,8 +4,8 @@ from __future__ import annotations
 
 # Leaves out the copies of partitions that belong to another shard. Reads `shard_moves`, which is small.
 IN_SHARD = "partition_id NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL)"
-# Nothing is sent during maintenance, or from a partition that is being moved.
-_SENDABLE = """NOT EXISTS (SELECT FROM shard_identity WHERE halted_at IS NOT NULL)
+# Nothing is sent during maintenance, or from a partition that is being moved. Other teams have other brokers.
+_SENDABLE = """namespace <> ALL(%(other_teams)s::text[]) AND NOT EXISTS (SELECT FROM shard_identity WHERE halted_at IS NOT NULL)
     AND partition_id NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL OR lease_until > statement_timestamp())"""
 CHANGEABLE = "status IN ('waiting', 'failed')"
 RELEASE_NOW = "release_at = statement_timestamp(), ended_at = NULL, error = NULL"

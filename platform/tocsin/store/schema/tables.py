@@ -199,6 +199,12 @@ runs = Table(
     Column("changed_task", JSON(none_as_null=True)),
     Column("task_patches", JSON(none_as_null=True)),  # which each attempt applies to the task of the job
     Column("deferred_ms", SmallInteger),  # from the end of the call to `finished_at`, if the worker was busy
+    # Of a target that reports its start; see `attempts/callbacks.py`.
+    Column("begun_attempt", Integer),  # attempt that the target is executing
+    Column("sent_attempt", Integer),  # attempt that was sent, and had not begun at its deadline
+    Column(
+        "sent_token", UUID(as_uuid=True)
+    ),  # token of the last expired lease, valid until the target reports with any token
     Column("begun_task", JSON),  # `task` of the job before an edit, and the `attempt` that continues with it
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`
@@ -662,6 +668,7 @@ celery_beats = Table(
     Column(
         "written", JSONB, nullable=False
     ),  # rows of django-celery-beat by name; true: this beat has created it
+    Column("broker", Text),  # hash of the address of the app's broker
     comment="Beats that have written the schedule of an app (first shard only)",
 )
 

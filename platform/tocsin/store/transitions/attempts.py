@@ -89,6 +89,7 @@ RETURNING a.n, a.name, coalesce(r.own ->> 'owner', a.owner) AS owner, a.namespac
           {IS_LATE_ON_PURPOSE} AS late_on_purpose,
           CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
           r.upstreams, r.changed_task, r.task_patches, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id, r.start_key,
+          r.sent_attempt = r.attempt AS is_sent,
           r.task_kind = 'workflow' AND r.own IS NULL AND r.start_key IS NULL AND NOT EXISTS (
               SELECT FROM workflow_jobs w WHERE w.partition_id = r.partition_id AND w.job_id = r.job_id
               AND w.sort <> 'job' OFFSET 0) AS is_workflow_job,
@@ -146,7 +147,7 @@ RETURNING e.n, r.status, r.limited AS has_overlap_policy
 FINISH = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.attempt_started_at, r.lease_owner, r.job_version, r.own,
-           a.n, a.ending, a.reason, a.error, a.http_status, a.delay, a.poll_url, a.sent, a.traceback::json, a.suspension,
+           a.n, a.ending, a.reason, a.error, a.http_status, a.delay, a.poll_url, a.sent, a.traceback::json, a.suspension, a.release,
            CASE WHEN a.ending = 'poll' THEN coalesce(r.poll_until, r.deadline_at) END AS poll_until,
            a.ending = 'pass_on' AND r.own IS NOT NULL AND r.task_kind <> 'workflow' AND r.attempt = 1 AS unbegun,
            CASE WHEN a.ending NOT IN ('retry', 'resume', 'pass_on', 'poll') THEN a.ending WHEN r.cancel_requested THEN 'cancelled'
@@ -155,9 +156,9 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
                 %(http_statuses)s::int2[], %(delays)s::interval[], %(poll_urls)s::text[], %(sent)s::bytea[],
-                %(tracebacks)s::text[], %(suspensions)s::text[])
+                %(tracebacks)s::text[], %(suspensions)s::text[], %(releases)s::text[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
-                               delay, poll_url, sent, traceback, suspension, n)
+                               delay, poll_url, sent, traceback, suspension, release, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     WHERE ON_DAYS(r.scheduled_at) AND r.attempt = a.attempt AND r.lease_token = a.token
     ORDER BY r.partition_id, r.job_id, r.scheduled_at
@@ -192,7 +193,7 @@ UPDATE runs r SET status = h.status, traceback = h.traceback, http_status = h.ht
        started_at = CASE WHEN NOT h.unbegun THEN r.started_at END,
        finished_at = CASE WHEN h.status <> 'scheduled' THEN c.now END,
        lease_owner = CASE WHEN h.status <> 'scheduled' THEN r.lease_owner END,
-       poll_url = h.poll_url, poll_until = h.poll_until, sent_secrets = h.sent,
+       poll_url = h.poll_url, poll_until = h.poll_until, sent_secrets = h.sent, release = coalesce(h.release, r.release),
        suspension = CASE WHEN h.status = 'scheduled' THEN h.suspension END, lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
@@ -202,19 +203,22 @@ RETURNING h.n, r.status, r.limited AS has_overlap_policy
 
 # Index: runs_pkey of the scheduled day. An attempt past its deadline ended by the timeout; any other lost its worker.
 # An attempt that had not started, or whose Kubernetes Job another worker adopts, is queued again without counting.
+# So is one whose target has not reported its start: the next worker finds out whether the message is lost.
 REAP = f"""
 WITH lost AS MATERIALIZED (
     SELECT r.*, j.name, j.namespace, j.task_kind AS job_kind, {POOL} AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
            coalesce(r.own, j.definition) #> '{{retryPolicy,noRetryOn}}' AS no_retry_on,
            coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second' <= %(now)s,
                     false) AS spent,
-           w.why,
-           r.task_kind IN ('workflow', 'kubernetes') OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL AS keeps_attempt
+           w.why, w.is_sent, u.is_unbegun,
+           r.task_kind IN ('workflow', 'kubernetes') OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL OR u.is_unbegun AS keeps_attempt
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
          AS k (partition_id, job_id, scheduled_at, lease_token)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
     CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
-    CROSS JOIN LATERAL (SELECT CASE WHEN r.deadline_at <= %(now)s THEN 'timeout' ELSE 'lease_expired' END AS why) w
+    CROSS JOIN LATERAL (SELECT CASE WHEN r.deadline_at <= %(now)s THEN 'timeout' ELSE 'lease_expired' END AS why,
+                               (r.own ? 'reportsStart' AND r.suspension = 'callback') IS TRUE AS is_sent) w
+    CROSS JOIN LATERAL (SELECT w.is_sent AND r.begun_attempt IS DISTINCT FROM r.attempt AS is_unbegun) u
     WHERE ON_DAYS(r.scheduled_at) AND r.lease_token = k.lease_token AND r.lease_expires_at < %(now)s
     FOR UPDATE OF r SKIP LOCKED
 ), verdict AS MATERIALIZED (
@@ -243,6 +247,8 @@ UPDATE runs r SET status = v.outcome,
     deaths = CASE WHEN v.task_kind = 'workflow' THEN coalesce(v.deaths, 0) + num_nonnulls(v.attempt_started_at) END,
     poll_url = CASE WHEN v.keeps_attempt THEN r.poll_url END, poll_until = CASE WHEN v.keeps_attempt THEN r.poll_until END,
     sent_secrets = CASE WHEN v.keeps_attempt THEN r.sent_secrets END,
+    sent_token = CASE WHEN v.is_sent THEN r.lease_token ELSE r.sent_token END,
+    sent_attempt = CASE WHEN v.is_unbegun THEN r.attempt ELSE r.sent_attempt END,
     fired_at = CASE WHEN v.outcome = 'queued' THEN %(now)s ELSE r.fired_at END,
     finished_at = CASE WHEN v.outcome <> 'queued' THEN %(now)s END,
     reason = CASE WHEN v.outcome <> 'cancelled' THEN v.why WHEN r.reason = 'replaced' THEN r.reason ELSE 'cancelled' END,
@@ -308,4 +314,19 @@ FROM missed m
 WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND r.scheduled_at = m.scheduled_at
   AND ON_DAYS(r.scheduled_at)
 RETURNING r.job_id, r.scheduled_at
+"""
+
+# Index: runs_pkey, jobs_pkey. The target reports that it has the attempt, which restarts the timeout after `delay`. With
+# the token of an expired lease it takes the run back, so that any later copy of its message is refused.
+TARGET_STATE = f"""
+UPDATE runs r SET status = 'running', lease_token = %(token)s, sent_token = NULL, sent_attempt = NULL,
+       begun_attempt = CASE WHEN %(has_begun)s THEN r.attempt END, progress_note = coalesce(%(note)s, r.progress_note),
+       suspension = 'callback', lease_owner = {previous_release.CALLBACK_OWNER}, reason = NULL, error = NULL,
+       (deadline_at, lease_expires_at) = (SELECT until, until FROM least(
+           clock_timestamp() + %(delay)s + coalesce((r.own ->> 'timeoutSec')::float8 * 1000000, j.timeout_us) * interval '1 microsecond',
+           r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second') until)
+FROM jobs j
+WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
+  AND j.partition_id = r.partition_id AND j.job_id = r.job_id AND NOT r.cancel_requested
+  AND (r.lease_token = %(token)s OR (r.sent_token = %(token)s AND r.status IN ('scheduled', 'queued', 'running')))
 """

@@ -30,7 +30,7 @@ def _as_edited(attempt: str) -> str:
     """Return the assignments that give the run `r` the kind and the tier that its job `j` has now."""
     has_own_task = f"(r.changed_task IS NOT NULL OR (r.begun_task ->> 'attempt')::int4 = {attempt})"
     return f"""task_kind = CASE WHEN r.own IS NOT NULL OR {has_own_task} THEN r.task_kind ELSE j.task_kind END,
-           release = CASE WHEN r.own IS NOT NULL OR {has_own_task} OR j.task_kind = 'workflow' THEN r.release END,
+           release = CASE WHEN r.own IS NOT NULL OR {has_own_task} OR j.task_kind = r.task_kind THEN r.release END,
            tier = CASE WHEN r.own IS NOT NULL OR r.origin = 'backfill' THEN r.tier ELSE j.tier END"""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, literal_column, select
 
 from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey, own_run, parse_run_id
@@ -13,6 +13,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs
 from tocsin.store.workflows import timeline
+from tocsin.store.workflows.sql import repair_policy
 from tocsin.store.workflows.workflow_tasks import is_unrepeatable
 
 _MAX_DEPTH = 5
@@ -54,8 +55,8 @@ def find(conn: Connection, key: RunKey) -> Origin | None:
 
 
 def _read(conn: Connection, key: RunKey) -> Any:
-    columns = (
+    columns: tuple[Any, ...] = (
         *runs.c["task_kind", "status", "error", "traceback"],
-        runs.c.own["retryPolicy"].label("retry_policy"),
+        literal_column(repair_policy("runs")).label("retry_policy"),
     )
     return conn.execute(select(*columns).where(run_condition(key))).first()

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Connection, select, text
+from sqlalchemy import Connection, literal_column, select, text
 from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
@@ -25,6 +25,7 @@ from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows import lookup, workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
+from tocsin.store.workflows.sql import repair_policy
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import (
     BY_PARENT,
@@ -47,9 +48,9 @@ _INTERRUPTED = {
     "error": "it was interrupted when its workflow ended and must not be repeated; it may have taken effect",
 }
 # Index: runs_pkey, run_outputs_pkey. Returns these activities and children of a workflow.
-_RUNS = """
+_RUNS = f"""
 SELECT t.seq, r.* FROM unnest(CAST(:seqs AS int8[])) AS t (seq) CROSS JOIN LATERAL (
-    SELECT r.status, r.reason, r.error, r.own -> 'retryPolicy' AS retry_policy, r.started_at,
+    SELECT r.status, r.reason, r.error, {repair_policy("r")} AS retry_policy, r.started_at,
            coalesce(r.output, o.content) AS output, coalesce(r.output_type, o.content_type) AS output_type
     FROM runs r LEFT JOIN (SELECT * FROM run_outputs WHERE ON_DAYS(scheduled_at)) o
          USING (partition_id, job_id, scheduled_at, attempt)
@@ -353,7 +354,7 @@ def _final_failure(conn: Connection, call: Call, recorded: dict[str, Any]) -> di
     key = parse_run_id(first_run_of(call))
     if key is None or recorded.get("repeatable") or recorded.get("reason") == REPEATED_CLEANUP:
         return {}
-    columns = select(runs.c.own["retryPolicy"].label("retry_policy"), runs.c.started_at)
+    columns: Any = select(literal_column(repair_policy("runs")).label("retry_policy"), runs.c.started_at)
     if (row := conn.execute(columns.where(run_condition(key))).first()) is None:
         return recorded
     if not workflow_tasks.is_unrepeatable(row.retry_policy):

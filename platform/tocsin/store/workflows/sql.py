@@ -6,6 +6,12 @@ of the event: a lookup in it is a binary search, whereas a join would compare th
 """
 
 
+def repair_policy(run: str) -> str:
+    """Return the retry policy that binds a repair. A Celery task that has reported its failure may always be repeated."""
+    is_reported = f"{run}.own -> 'reportsStart' IS NOT NULL AND {run}.reason = 'reported'"
+    return f"CASE WHEN {is_reported} THEN jsonb_build_object() ELSE {run}.own -> 'retryPolicy' END"
+
+
 def cause_of(run: str) -> str:
     """Return a query for the `type` and `reason` that a failed workflow has for its parent. Index: workflow_events_pkey."""
     return f"""SELECT jsonb_strip_nulls(jsonb_build_object('type', e.data -> 'type', 'reason', e.data -> 'reason'))
@@ -47,7 +53,7 @@ ORDER BY k.n, e.number
 INBOX = f"""
 SELECT k.n, i.kind, i.item, i.at, i.data,
        CASE WHEN i.kind = 'activity_ended' AND a.status <> 'succeeded'
-            THEN CASE WHEN a.started_at IS NULL THEN '{{}}' ELSE a.own -> 'retryPolicy' END END,
+            THEN CASE WHEN a.started_at IS NULL THEN '{{}}' ELSE {repair_policy("a")} END END,
        CASE WHEN i.kind = 'child_ended' AND a.status = 'failed' THEN ({cause_of("a")}) END,
        a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(limits)s::int4[]) WITH ORDINALITY

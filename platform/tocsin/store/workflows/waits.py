@@ -20,7 +20,7 @@ from typing import Any
 from sqlalchemy import Connection, text
 
 from tocsin.config.queues import own_kind, parse_queue
-from tocsin.config.task_kinds import OWN_QUEUES
+from tocsin.config.task_kinds import APP_PREFIX, OWN_QUEUES
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
@@ -237,6 +237,8 @@ def _first_line(error: str | None) -> str:
 def _no_worker(run: Any, subject: str) -> str:
     pool, _, release = run.unserved_pool.partition("@")
     worker = f"worker of release {release}" if release else "worker"
+    if release.startswith(APP_PREFIX):
+        worker = f"worker with the Celery app {release.removeprefix(APP_PREFIX)!r} in TOCSIN_CELERY_APP"
     return f"no {worker} serves pool {pool} (tier {run.tier}) for {subject}"
 
 

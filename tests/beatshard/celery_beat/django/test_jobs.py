@@ -72,7 +72,7 @@ def test_tasks_are_sent_as_django_celery_beat_sends_them(runner: CeleryRunner, t
         stock.apply_async(ModelEntry(PeriodicTask.objects.get(pk=row.pk), app=app), advance=False)
         expected = queued_messages()
         document = job(row, now)
-        runner._send(document.task.celery, claimed_run(document.name, now), {"tocsin-run": "x"})
+        runner._send(document.task.celery, claimed_run(document.name, now))
         sent = queued_messages()
         assert expected[0]["headers"]["periodic_task_name"] == name
         if sent != expected or len(sent) != 1:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -314,3 +315,25 @@ def test_progress_is_not_stored_if_the_lease_is_lost_concurrently(
     claim = "UPDATE runs SET lease_token = gen_random_uuid()"
     assert not after_commit(table.conn, claim, lambda: report(callbacks.Progress(percent=20)))
     assert table.read(lease.key, "progress") == 10
+
+
+@pytest.mark.parametrize("has_begun", [False, True], ids=["in its queue", "begun"])
+def test_overdue_step_is_taken_back_by_its_first_report(
+    call: Call, table: Table, engine: Engine, database_url: str, has_begun: bool
+) -> None:
+    claimed, secret = waiting(call, table)
+    key, own = claimed.lease.key, {"reportsStart": True, "timeoutSec": 60, "retryPolicy": {"maxAttempts": 2}}
+    table.conn.execute("UPDATE runs SET own = %s", (json.dumps(own),))
+    with engine.begin() as conn:
+        assert callbacks.set_state(conn, key, lease_token(secret), has_begun=has_begun)
+    table.conn.execute("UPDATE runs SET deadline_at = now(), lease_expires_at = now()")
+    table.conn.execute("UPDATE partitions SET epoch = 1, owner = 'n'")
+    with connect(database_url) as conn:
+        reaping.reap(conn, {key.partition: 1})
+    second, second_secret = take(call, key, attempt=1 + has_begun)
+    assert second.is_sent != has_begun
+    hand_over(call, second)
+    assert complete(engine, key, secret)  # the report has waited for the API
+    with engine.begin() as conn:
+        assert not callbacks.set_state(conn, key, lease_token(second_secret), has_begun=True)
+    assert table.read(key, "status") == "succeeded"

@@ -1,0 +1,63 @@
+"""Division of the delayed tasks among nodes whose apps have different brokers.
+
+With one broker, the node that holds partition 0 handles all delayed tasks. With several, the beats decide: the tasks
+of a team go to the broker of its newest beat, and the oldest live beat with a broker leads for that broker.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Sequence
+from datetime import timedelta
+from math import inf
+from typing import Any
+from uuid import uuid4
+
+from tocsin.clock import monotonic
+from tocsin.config.settings import Settings
+from tocsin.store.shards.connections import Connection
+
+_READ_INTERVAL = 1.0  # seconds
+# A new beat waits until the others know its team, so that they do not send the tasks that it stores.
+_NOTICE = timedelta(seconds=3)
+# The table has a row for each beat.
+_BEATS = """
+SELECT beat_id, namespace, broker, expires_at > clock_timestamp() AND started_at < clock_timestamp() - %s AS may_lead
+FROM celery_beats WHERE broker IS NOT NULL ORDER BY started_at, beat_id
+"""
+
+
+class BrokerRole:
+    """Share of this node. One thread calls `refresh`, and any thread reads."""
+
+    def __init__(self, settings: Settings, app_broker: Settings | None = None) -> None:
+        if settings.delayed_broker_url:
+            app_broker = settings.with_broker(settings.delayed_broker_url)
+        self.settings = settings = app_broker or settings  # with the broker of the delayed tasks
+        addresses = sorted(url.rpartition("@")[2].rpartition("://")[2] for url in settings.broker_urls)
+        options = [settings.broker_options.get(name) for name in ("global_keyprefix", "master_name")]
+        self.broker = hashlib.sha256(json.dumps([addresses, options]).encode()).hexdigest()[:16]
+        self.beat_id = uuid4()  # under which a beat with this node registers
+        self.other_teams: Sequence[str] = ()  # whose tasks belong to another broker
+        self.leads: bool | None = None  # None: partition 0 decides
+        self._read_at = -inf
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the beats should be read again."""
+        return monotonic() >= self._read_at + _READ_INTERVAL
+
+    def refresh(self, conn: Connection) -> None:
+        """Read the beats from the first shard. Raises psycopg.Error."""
+        self._read_at = monotonic()
+        beats: list[Any] = conn.execute(_BEATS, (_NOTICE,)).fetchall()
+        brokers = {team: broker for _, team, broker, _ in beats}
+        if len(set(brokers.values())) < 2:
+            self.other_teams, self.leads = (), None
+            return
+        self.other_teams = [team for team, broker in brokers.items() if broker != self.broker]
+        leader = next(
+            (beat for beat, _, broker, may_lead in beats if may_lead and broker == self.broker), None
+        )
+        self.leads = leader == self.beat_id if self.broker in brokers.values() else None
