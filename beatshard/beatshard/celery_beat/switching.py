@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import Any
 
+from celery import Celery
+
 from beatshard.celery_beat.comparison import ComparedEntry, Comparison
 from beatshard.celery_beat.entries import USE_LEASE, EntryError
 from beatshard.celery_beat.other_schedulers import has_django_tasks, is_django_scheduler, scheduler_class
@@ -16,6 +18,10 @@ from tocsin import clock
 from tocsin.errors import TocsinError
 from tocsin.green_threads import refuse_green_threads
 
+_HOOKS = {
+    "track": "_tocsin_tracker",
+    "delay": "_tocsin_delay",
+}  # with the attribute that each adds to its app
 _KNOWN = ("celery.beat", "django_celery_beat.schedulers")  # modules of the classes that tocsin replaces
 
 
@@ -54,9 +60,26 @@ def plan(app: Any, scheduler: str) -> Plan:
         obstacles.append(f"beat would not start: {error}")
     if "django.db.backends.postgresql.base" in sys.modules and find_spec("psycopg2") is not None:
         notes.append("Django uses psycopg 3, which tocsin installs, instead of psycopg2 in this environment")
+    notes += _apps_without_hooks(app)
     notes.append(f"compared with -S beatshard.{'DjangoScheduler' if is_django else 'Scheduler'}")
     compared = _of_rows(comparison) if is_django else comparison.of_entries()
     return Plan(zone=zone, entries=compared, obstacles=obstacles, notes=notes)
+
+
+def _apps_without_hooks(app: Any) -> list[str]:
+    """Return a note for each other `Celery()` object of the project that lacks a hook of this one."""
+    hooks = [hook for hook, attribute in _HOOKS.items() if hasattr(app, attribute)]
+    places: dict[Any, str] = {}
+    for module_name, module in list(sys.modules.items()):
+        for name, value in list(getattr(module, "__dict__", {}).items()):
+            if issubclass(type(value), Celery) and not module_name.startswith("celery."):
+                places.setdefault(value, f"{module_name}.{name}")
+    return [
+        f"{place} is another Celery object, and its tasks bypass tocsin: call tocsin_track.{hook}(…) for it too"
+        for other, place in places.items()
+        for hook in hooks
+        if not hasattr(other, _HOOKS[hook])
+    ]
 
 
 def _of_rows(comparison: Comparison) -> list[ComparedEntry]:

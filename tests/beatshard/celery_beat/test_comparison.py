@@ -52,3 +52,13 @@ def test_comparison_reports_every_difference(capsys: pytest.CaptureFixture[str])
     assert report["fast"].startswith("tocsin refuses it: it runs every 0.5 s")
     assert report["described"].startswith("celery beat fails with TypeError")
     assert report["repeated hour"].startswith("at a clock change, only ")
+
+
+def test_comparison_names_another_app_without_the_hook(capsys, monkeypatch) -> None:
+    app.conf.beat_schedule = EQUAL
+    monkeypatch.setattr(app, "_tocsin_delay", None, raising=False)  # the hook would outlast the test
+    monkeypatch.setitem(globals(), "reports", Celery("reports", set_as_current=False))
+    assert run(COMMAND) == 0
+    printed = capsys.readouterr().err
+    assert f"{__name__}.reports is another Celery object, and its tasks bypass tocsin" in printed
+    assert f"{__name__}.app " not in printed
