@@ -34,9 +34,10 @@ def signature_request(signature: Any, options: ActivityOptions) -> Callable[[], 
     async def request() -> Any:
         if not execution.patched("tocsin: messages of Celery"):
             return await planned_canvas.run_signature(signature, options)
-        start = execution.side_effect(
-            partial(_outside_loop, partial(start_of, signature)), _identity(signature)
-        )
+        identity = _identity(signature)
+        # A copy, because `apply_async` writes task IDs into a chain, which a replay would not do.
+        copy = signature.clone() if hasattr(signature, "clone") else signature
+        start = execution.side_effect(partial(_outside_loop, partial(start_of, copy)), identity)
         result = await CanvasExecution(options).run(start)
         return map_payloads(result, partial(celery_values.unpack, app=getattr(signature, "app", None)))
 
@@ -120,6 +121,7 @@ def _outside_loop(function: Callable[[], Any]) -> Any:
 
 
 def map_payloads(result: Any, convert: Callable[[list[Any]], Any]) -> Any:
+    """Return the result of `CanvasExecution.run` with converted values, and lists for its groups."""
     if isinstance(result, tuple):
         return [map_payloads(member, convert) for member in result]
     return result and convert(result)

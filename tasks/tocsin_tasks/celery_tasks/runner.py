@@ -58,7 +58,6 @@ from tocsin.model.celery_task import (
 from tocsin.model.status import Reason
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.records import Claimed
-from tocsin.store.runs.output import Output
 from tocsin.telemetry import traces
 from tocsin_tasks.celery_tasks.app_directory import AppDirectory, OtherWorkerError
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
@@ -95,6 +94,7 @@ _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
 _QUEUE_CHECK_INTERVAL = 60.0  # seconds between two looks at the queue of a step that is overdue
 _RECEIPT_TIME = 3.0  # seconds in which a worker reports a task that it has taken
+_LOST = "the task is lost: its queue is empty, and no Celery worker has reported it"
 _NEEDS_APP = "only its Celery app knows the queue of {}: start a worker with TOCSIN_CELERY_APP"
 _FORGET = 60.0  # seconds after the last failed sending
 
@@ -198,12 +198,9 @@ class CeleryRunner(Runner):
                 "the task was not sent within the timeout: the broker or the app's code does not respond",
             )
         except OtherWorkerError as error:
-            is_routed = error.release is not None
-            return (
-                Resume(error=str(error), begun=False, release=error.release)
-                if is_routed
-                else passed_on(claimed, str(error))
-            )
+            if error.release is None:
+                return passed_on(claimed, str(error))
+            return Resume(error=str(error), begun=False, release=error.release)
         except _MissedTimeError:
             return Cancelled(reason=Reason.REPLACED, error=MISSED_IN_OUTAGE)
         except WithdrawnError as error:
@@ -218,12 +215,9 @@ class CeleryRunner(Runner):
         self._missed.note_sent(claimed)
         self._failed = None
         if outcome is None:
-            await asyncio.sleep(
-                _RECEIPT_TIME
-            )  # a report meanwhile takes the run back, and voids this outcome
-            return failed(
-                Reason.TIMEOUT, "the task is lost: its queue is empty, and no Celery worker has reported it"
-            )
+            # A report meanwhile takes the run back, and voids this outcome.
+            await asyncio.sleep(_RECEIPT_TIME)
+            return failed(Reason.TIMEOUT, _LOST)
         return outcome
 
     def _note_failure(self, error: str) -> None:
@@ -265,38 +259,32 @@ class CeleryRunner(Runner):
             has_task=has_task,
             has_queue=step.signature is None,
         )
+        if own_app is None and step.needs_app:
+            raise OtherWorkerError(_NEEDS_APP.format(step.routed_name))
         try:
-            if step.signature is not None:
-                if own_app is None and step.needs_app:
-                    raise OtherWorkerError(_NEEDS_APP.format(step.routed_name))
-                app.set_current()
-                renew_connections()
-                content = step.first_messages(app)
-                return Succeeded(
-                    output=Output(
-                        content=content, content_type="application/json", size=len(content), truncated=False
-                    )
-                )
-            with open_producer(self._producers) as producer:
-                if not claimed.is_sent:
-                    facts = {
-                        "step": {"nonRetryable": step.non_retryable},
-                        "isRepeated": claimed.lease.attempt > 1,
-                    }
-                    step.publish(
-                        producer, self._headers(claimed, attempt.secret, step.id, reports=True, **facts)
-                    )
-                    return AwaitCallback()
-                delay = timedelta(seconds=min(claimed.timeout, _QUEUE_CHECK_INTERVAL))
-                return (
-                    Resume(error="the task waits in its queue", delay=delay)
-                    if step.may_be_queued(producer)
-                    else None
-                )
-        except (OtherWorkerError, BrokerError):
+            if step.signature is None:
+                return self._publish_step(step, claimed, attempt.secret)
+            app.set_current()
+            renew_connections()
+            return Succeeded(output=step.first_messages(app))
+        except BrokerError:
             raise
         except Exception as error:
             raise _AppError from error
+
+    def _publish_step(self, step: StoredStep, claimed: Claimed, secret: bytes) -> Outcome | None:
+        with open_producer(self._producers) as producer:
+            if not claimed.is_sent:
+                facts = {
+                    "step": {"nonRetryable": step.non_retryable},
+                    "isRepeated": claimed.lease.attempt > 1,
+                }
+                step.publish(producer, self._headers(claimed, secret, step.id, reports=True, **facts))
+                return AwaitCallback()
+            if not step.may_be_queued(producer):
+                return None
+        delay = timedelta(seconds=min(claimed.timeout, _QUEUE_CHECK_INTERVAL))
+        return Resume(error="the task waits in its queue", delay=delay)
 
     def _own_app(self, app: Celery) -> str | None:
         return None if self._entries is None else self._name_of(app)

@@ -15,6 +15,7 @@ from kombu.utils.json import loads as load_json
 from tocsin import clock
 from tocsin.config import topology
 from tocsin.model.duration import Document
+from tocsin.store.runs.output import Output
 from tocsin.workflows import celery_values
 from tocsin_tasks.celery_tasks.recording import payload_bytes, record
 
@@ -49,10 +50,11 @@ class StoredStep(Document):
             return next(_task_names(json.loads(self.signature)), self.name)
         return str(json.loads(self.envelope)["headers"]["task"])
 
-    def first_messages(self, app: Celery) -> bytes:
-        """Return the recording of the signature as JSON. Raises the errors of `apply_async`."""
+    def first_messages(self, app: Celery) -> Output:
+        """Return the recording of the signature. Raises the errors of `apply_async`."""
         assert self.signature is not None
-        return json.dumps(record(app.signature(celery_values.decode(json.loads(self.signature))))).encode()
+        content = json.dumps(record(app.signature(celery_values.decode(json.loads(self.signature))))).encode()
+        return Output(content=content, content_type="application/json", size=len(content), truncated=False)
 
     def publish(self, producer: Producer, own_headers: dict[str, Any]) -> None:
         """Send the message with tocsin's headers. Raises ValueError for a destination that is not a task's."""

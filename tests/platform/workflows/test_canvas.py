@@ -90,6 +90,16 @@ def test_tasks_and_errbacks_run_in_the_environment_of_an_application() -> None:
     assert errors == [("sum-7", ["text"], TypeError, True)]
 
 
+def test_workflow_leaves_its_chain_unchanged_as_a_replay_does() -> None:
+    steps = add.s(1) | add.s(2)
+
+    @workflow(name="team.twice")
+    async def twice() -> list[int]:
+        return [await workflow.task(celery=steps) for _ in range(2)]
+
+    assert (run(twice).result, steps.options) == ([3, 3], {})
+
+
 def test_heartbeat_gets_a_warning() -> None:
     with pytest.warns(UserWarning, match="heartbeat has no effect"):
         durable(add.s(1), heartbeat="2s")
