@@ -52,7 +52,7 @@ REPLACED = {
     ),
     "asyncio.tasks": ("all_tasks", "as_completed"),
     "logging.__init__": ("basicConfig",),
-    "celery.app.amqp": ("send_task_message",),
+    "celery.app.amqp": ("send_task_message", "Consumer"),
     "celery.app.base": ("send_task",),
     "celery.app.control": ("broadcast",),
     "celery.app.task": ("__call__", "run", "on_replace", "add_to_chord"),

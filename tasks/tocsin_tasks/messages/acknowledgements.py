@@ -3,7 +3,7 @@
 Protocol: any thread calls `settle`; the consumer's thread sends the acknowledgements in `flush`, which is scheduled
 on its event loop. One cumulative ack covers the messages that are older than every unsettled one, because RabbitMQ
 writes an entry to the queue's log for each ack. All others are acknowledged separately. Delivery tags belong to a
-channel, so after a reconnect the acknowledgements for the old channel are dropped, and the broker delivers those
+channel, so after a reconnect the acknowledgements for the old channels are dropped, and the broker delivers those
 messages again.
 
 `take` starts and stops the consumption of queues. This is applied before acknowledgements are sent, so that a message
@@ -35,11 +35,11 @@ class Verdict(Enum):
 
 
 class Acknowledgements:
-    """Queue of acknowledgements for the current channel."""
+    """Queue of acknowledgements for the channels of the current connection."""
 
     def __init__(self) -> None:
         self._waiting: deque[tuple[Any, Verdict]] = deque()
-        self._unsettled: dict[Any, None] = {}  # messages of the current channel, the oldest first
+        self._unsettled: dict[Any, dict[Any, None]] = {}  # messages by channel, the oldest first
         self._scheduled = False
         self._consumer: Any = None
         self._channel: Any = None
@@ -52,16 +52,21 @@ class Acknowledgements:
         """Use the channel of a new connection from now on."""
         self._consumer = consumer
         self._channel = consumer.connection.default_channel
-        self._unsettled = {message: None for message in self._unsettled if message.channel is self._channel}
+        if self._channel not in self._unsettled:
+            self._unsettled = {self._channel: {}}
         # A flush that was scheduled on the previous event loop may never run.
         self._scheduled = False
         self._send_all()
         self._cancelled = {}  # a new connection consumes all queues
         self._schedule()
 
+    def add_channel(self, channel: Any) -> None:
+        """Accept the messages of another channel of this connection."""
+        self._unsettled[channel] = {}
+
     def expect(self, message: Any) -> None:
         """Record a received message, so that no cumulative ack covers it early. Consumer's thread only."""
-        self._unsettled[message] = None
+        self._unsettled.get(message.channel, {})[message] = None
 
     def settle(self, message: Any, verdict: Verdict) -> None:
         """Acknowledge a message; any thread. A notification (a message without channel) needs no acknowledgement."""
@@ -112,18 +117,23 @@ class Acknowledgements:
 
     def _send_each(self) -> None:
         verdicts = dict(self._waiting.popleft() for _ in range(len(self._waiting)))
-        settled_first = takewhile(verdicts.__contains__, self._unsettled)
-        covered = [m for m in settled_first if verdicts[m] is Verdict.ACK and isinstance(m, DirectMessage)]
-        for message in covered:
-            del verdicts[message], self._unsettled[message]
+        newest = []
+        for unsettled in self._unsettled.values():
+            settled_first = takewhile(verdicts.__contains__, unsettled)
+            covered = [
+                m for m in settled_first if verdicts[m] is Verdict.ACK and isinstance(m, DirectMessage)
+            ]
+            for message in covered:
+                del verdicts[message], unsettled[message]
+            newest += covered[-1:]
         for message, verdict in verdicts.items():
-            self._unsettled.pop(message, None)
+            self._unsettled.get(message.channel, {}).pop(message, None)
             self._send(message, verdict)
-        if covered:
-            self._send(covered[-1], Verdict.ACK_UP_TO)
+        for message in newest:
+            self._send(message, Verdict.ACK_UP_TO)
 
     def _send(self, message: Any, verdict: Verdict) -> None:
-        if message.channel is not self._channel:
+        if message.channel not in self._unsettled:
             self.dropped += 1
             return
         try:

@@ -15,9 +15,9 @@ from __future__ import annotations
 import logging
 import time
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from amqp import Channel as AmqpChannel
 from amqp import Connection as AmqpConnection
 from amqp import ConsumerCancelled
 from amqp.exceptions import ChannelError
@@ -27,6 +27,7 @@ from celery.worker.consumer import Consumer
 
 from tocsin.config.queues import TASK_PREFIX, is_amqp
 from tocsin_tasks.messages import frames, strategy
+from tocsin_tasks.messages.channels import ChannelConsumers
 from tocsin_tasks.messages.strategy import record_dead_message
 
 CHECK_SECONDS = 2.0
@@ -38,6 +39,8 @@ logger = logging.getLogger(__name__)
 
 class TocsinConsumer(Consumer):  # type: ignore[misc]
     """Celery's consumer without gossip, mingle and delayed delivery."""
+
+    _takers: dict[int, frames.Take]  # by channel
 
     class Blueprint(Consumer.Blueprint):  # type: ignore[misc]
         """Steps of the consumer."""
@@ -64,7 +67,12 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
             raise
         # Quorum queues refuse a global prefetch count, which Celery before 5.5 would set.
         connection.transport.qos_semantics_matches_spec = lambda _: True
-        read = frames.reader(connection.connection, self._taker(connection))
+        take = None
+        if is_amqp(self.app.settings.broker_urls[0]):
+            self._takers, take = {}, self._take
+            self._add_taker(connection.default_channel)
+            self.app.amqp.Consumer = partial(ChannelConsumers, on_channel=self._prepare_channel)
+        read = frames.reader(connection.connection, take)
         if read is not None and self.hub:
             self.hub.add_reader(connection.connection.sock, read)  # instead of kombu's
         elif connection.transport.driver_type == "amqp":
@@ -73,11 +81,18 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
             )
         return connection
 
-    def _taker(self, connection: Any) -> frames.Take | None:
-        if not is_amqp(self.app.settings.broker_urls[0]):
-            return None
+    def _prepare_channel(self, channel: Any) -> None:
+        channel.basic_qos(0, self.initial_prefetch_count, False)
+        self.app.acks.add_channel(channel)
+        self._add_taker(channel)
+
+    def _add_taker(self, channel: Any) -> None:
         kinds = {name.removeprefix(TASK_PREFIX) for name in self.app.tasks if name.startswith(TASK_PREFIX)}
-        return strategy.frame_handler(connection.default_channel, self.app.submit, frozenset(kinds))
+        self._takers[channel.channel_id] = strategy.frame_handler(channel, self.app.submit, frozenset(kinds))
+
+    def _take(self, channel: int, arguments: bytes, header: bytes, body: bytes) -> bool:
+        take = self._takers.get(channel)
+        return take is not None and take(channel, arguments, header, body)
 
     def on_connection_error_before_connected(self, exc: Exception) -> None:
         """Wait before the next attempt if the broker refuses the connection: Celery only waits if it is unreachable.
@@ -121,12 +136,10 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
         The broker cancels it when the queue is deleted, and sends one notification, which Celery misses while it
         starts its event loop.
         """
-        channel = getattr(self.task_consumer, "channel", None)
-        if not isinstance(channel, AmqpChannel):
-            return
-        for tag in self.task_consumer._active_tags.values():
-            if tag not in channel.callbacks:
-                raise ConsumerCancelled(tag, (60, 30))
+        for consumer in getattr(self.task_consumer, "consumers", ()):
+            for tag in consumer._active_tags.values():
+                if tag not in consumer.channel.callbacks:
+                    raise ConsumerCancelled(tag, (60, 30))
 
     def on_decode_error(self, message: Any, exc: Exception) -> None:
         """Reject a message that cannot be decoded; the broker may move it to a dead-letter exchange."""

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.tasks.messages.recording_consumer import Consumer
+from tests.tasks.messages.recording_consumer import Consumer, Message
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.frames import DirectMessage
 
@@ -69,7 +69,7 @@ def test_cumulative_acks_settle_each_message_once_and_none_early(consumer: Consu
             outcomes[settled] = Verdict.ACK if is_ack else Verdict.REQUEUE
 
     transport = SimpleNamespace(write=receive)
-    consumer.connection.default_channel = channel = SimpleNamespace(
+    consumer.connection.default_channel = channel = Message(
         channel_id=1, connection=SimpleNamespace(transport=transport)
     )
     acks, expected = Acknowledgements(), {}

@@ -17,7 +17,8 @@ from tests.support.rabbitmq import RabbitCluster, RabbitNode
 from tests.support.receiver import Receiver
 from tests.support.relay import Relay
 from tests.support.table import Table, publisher
-from tocsin.config.queues import DEAD
+from tocsin.config.queues import DEAD, consumed
+from tocsin.model.status import Tier
 
 Start = Callable[..., Process]
 
@@ -135,6 +136,26 @@ def test_pools_and_slots_are_consumed_by_those_who_serve_them(
     assert table.read(foreign_run) == "queued"
     start_worker(rabbitmq_vhost)
     assert table.wait(receiver, foreign_run, "succeeded") == "succeeded"
+
+
+@pytest.mark.slow
+def test_no_channel_has_more_consumers_than_amazon_mq_allows(
+    rabbitmq_node: RabbitNode, rabbitmq_vhost: str, table: Table, receiver: Receiver, start_worker: Start
+) -> None:
+    publish = publisher(rabbitmq_vhost, queue_spread=6)
+    queues = consumed(Tier, ["default"], 6)
+    start_worker(rabbitmq_vhost, queue_spread=6)
+    keys = [table.run(table.job(f"{receiver.url}/ok")) for _ in queues]
+    for key, queue in zip(keys, queues, strict=True):
+        publish(key, queue=queue)
+    assert {table.wait(receiver, key, "succeeded", "failed") for key in keys} == {"succeeded"}
+
+    def channels():
+        lines = rabbitmq_node.ctl("-s", "list_channels", "vhost", "consumer_count", "messages_unacknowledged")
+        rows = [line.split() for line in lines.splitlines() if rabbitmq_vhost.endswith(f"/{line.split()[0]}")]
+        return sorted((int(consumers), int(unacked)) for _, consumers, unacked in rows if int(consumers) > 1)
+
+    eventually(lambda: channels() == [(4, 0), (10, 0), (10, 0)])
 
 
 @pytest.mark.slow
