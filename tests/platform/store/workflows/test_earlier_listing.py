@@ -103,11 +103,13 @@ def test_lists_agree_before_and_after_the_upgrade(new_database: Callable[..., st
     assert upgrade.wait() == 0, upgrade.text()
     with Platform(database, "redis://127.0.0.1:1", **previous) as platform:
         world = Workflows(Api(old := platform.client, platform.database, database))
-        # The simulated worker has this release's statements, which need two later columns.
-        platform.database.execute("ALTER TABLE runs ADD task_patches json, ADD deferred_ms smallint")
+        # The simulated worker has this release's statements, which need later columns.
+        platform.database.execute(
+            "ALTER TABLE runs ADD task_patches json, ADD deferred_ms int2, ADD sent_attempt int"
+        )
         for _ in range(40):
             _change(world, chance)
-        platform.database.execute("ALTER TABLE runs DROP task_patches, DROP deferred_ms")
+        platform.database.execute("ALTER TABLE runs DROP task_patches, DROP deferred_ms, DROP sent_attempt")
         migrate.upgrade(database)
         new = platform.api_with(**THIS_RELEASE)
         for _ in range(4):
