@@ -73,8 +73,10 @@ class CanvasExecution:
             for step in self._steps:
                 step.cancel()
         if self._errors and not all(task_id in self._results for task_id in _leaves(recording.get("root"))):
-            first, *others = self._errors
-            raise first from (ExceptionGroup("other tasks have failed", others) if others else None)
+            first, *later_errors = self._errors
+            raise first from (
+                ExceptionGroup("other tasks have failed", later_errors) if later_errors else None
+            )
         for error in self._errors if not self._workflow.is_replaying else ():
             logging.getLogger(LOGGER_NAME).error(
                 "canvas_callback_failed run_id=%s: %s", self._workflow.run_id, error

@@ -93,8 +93,8 @@ def _replaced_task(
     }  # fmt: skip
 
     def run(*args: Any, **kwargs: Any) -> Any:
-        given = {name: value for name, value in fields.items() if value is not None}
-        return stand_in(given | {"args": list(args), "kwargs": kwargs})
+        set_fields = {name: value for name, value in fields.items() if value is not None}
+        return stand_in(set_fields | {"args": list(args), "kwargs": kwargs})
 
     task = type(
         "StandIn", (import_module("celery").Task,), {"name": step["name"], "run": staticmethod(run)}

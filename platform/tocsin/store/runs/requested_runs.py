@@ -62,12 +62,12 @@ def start(
     new = {at: run for at, run in runs.items() if not _is_repeated(run)}
     own_times = [at for at, run in new.items() if run is None and at >= now - retention]
     started = _insert(conn, job_id, [(at, None, None) for at in own_times], by, now)
-    others = [(at, run and run.scheduled_at) for at, run in new.items() if run or at < now - retention]
+    relocated = [(at, run and run.scheduled_at) for at, run in new.items() if run or at < now - retention]
     instant = now
-    while others:  # another run may have one of these instants
-        rows = [(instant + place * _MICROSECOND, *other) for place, other in enumerate(others)]
+    while relocated:  # another run may have one of these instants
+        rows = [(instant + place * _MICROSECOND, *times) for place, times in enumerate(relocated)]
         inserted = _insert(conn, job_id, rows, by, now)
-        others = [row[1:] for row in rows if key_at(job_id, row[0]) not in inserted]
+        relocated = [row[1:] for row in rows if key_at(job_id, row[0]) not in inserted]
         started, instant = started + inserted, rows[-1][0] + _MICROSECOND
     if replaced := [key_at(job_id, run.scheduled_at) for run in new.values() if run]:
         conn.execute(sql.FORGET_DEAD, key_arguments(replaced))
