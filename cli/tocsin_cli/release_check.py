@@ -1,4 +1,4 @@
-"""Replay all live workflows of a team against the local code, and move those that fit to its release."""
+"""Check the live workflows and the jobs of a team against the local code, and move the workflows that fit."""
 
 from __future__ import annotations
 
@@ -7,25 +7,33 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from functools import cache
 from typing import Any
 from urllib.parse import quote
 
 from tocsin.errors import TocsinError
+from tocsin.model.release import BUILT_IN, changed_modules
 from tocsin.model.status import FINAL
-from tocsin.workflows import definitions
-from tocsin.workflows.errors import DeterminismError
+from tocsin.model.time_variables import VARIABLE
+from tocsin.workflows import data, definitions
+from tocsin.workflows.codec import each
+from tocsin.workflows.errors import DeterminismError, describe
 from tocsin.workflows.history import Kind
-from tocsin.workflows.sources import changed_modules
+from tocsin.workflows.parameter_forms import parameters_of
+from tocsin.workflows.sources import local_sources
 from tocsin_cli.client import Client
 from tocsin_cli.failures import usage
 from tocsin_cli.terminal import Progress
+from tocsin_cli.workflow_arguments import codec
 from tocsin_cli.workflow_code import decrypted, read_events, replay_chapter
 
 Item = dict[str, Any]
 PAGE_SIZE = 200
 MOVE_ROUNDS = 5  # a workflow that continues between its replay and its move is replayed again
 _BUSY = "it fits, but a worker was executing it at each attempt to move it. Repeat the command."
-_PARTICULARS = re.compile(r"(?<=event )\d+|(?<=value now differs).*", re.DOTALL)
+_LACKS = "the modules lack this workflow. Add its module, or select others with --function."
+_KEEP_FIELD = 'Keep the field, read it with an alias or a validator, or drop it with extra="ignore".'
+_PARTICULARS = re.compile(r"(?<=event )\d+|(?<=value now differs).*|(?<=, not ).*", re.DOTALL)
 
 
 @dataclass
@@ -36,6 +44,7 @@ class Check:
     patterns: Sequence[str]
     target: str | None  # release to move to
     checked: int = 0
+    checked_jobs: int = 0
     moved: int = 0
     _misfits: dict[tuple[str, str], list[Item]] = field(default_factory=lambda: defaultdict(list))
     _pools: Sequence[str] = ()  # of the target
@@ -51,23 +60,38 @@ class Check:
         if self.target:
             release = self._send({})
             self._pools = release["pools"]
-            if changed := changed_modules(release["sources"]):
+            if changed := changed_modules(local_sources(), release["sources"]):
                 raise usage(
                     f"release {self.target} has other code in {', '.join(changed)}",
                     "run this command with the code of that release",
                 )
         for page in self._pages():
-            selected = [
-                item for item in page if any(fnmatchcase(_function(item), text) for text in self.patterns)
-            ]
+            selected = [item for item in page if self._selects(_function(item))]
             self.checked += len(selected)
             fitting = [item for item in selected if self._fits(item, has_more=item["hasMore"])]
             if self.target:
                 self._move([item for item in fitting if item["release"] != self.target])
+        self._check_jobs()
         return [
             {"workflow": function, "cause": items[0]["cause"], "count": len(items), "workflows": items}
             for (function, _), items in sorted(self._misfits.items(), key=lambda group: -len(group[1]))
         ]
+
+    def _selects(self, function: str) -> bool:
+        return any(fnmatchcase(function, pattern) for pattern in self.patterns)
+
+    def _check_jobs(self) -> None:
+        for job in self.client.items("/jobs", None, kind="workflow"):
+            task = job["task"]["workflow"]
+            if self._selects(function := task["name"]) and not function.startswith(BUILT_IN):
+                self.checked_jobs += 1
+                if (
+                    cause := _misfit(function, task, is_new=True)
+                    if function in definitions.workflows
+                    else _LACKS
+                ):
+                    item = {"workflowId": job["name"], "runId": None, "release": None, "job": job["name"]}
+                    self._add_misfit(function, item, cause)
 
     def _pages(self) -> Iterator[list[Item]]:
         page = self.client.get("/workflow-histories", limit=PAGE_SIZE)
@@ -84,12 +108,14 @@ class Check:
         if has_more:
             item["events"] = read_events(self.client, f"/workflows/{item['runId']}/history", item["events"])
         if _function(item) not in definitions.workflows:
-            return self._reject(
-                item, "the modules lack this workflow. Add its module, or select others with --function."
-            )
+            return self._reject(item, _LACKS)
         if self.target and item["pool"] not in self._pools:
             return self._reject(item, f"release {self.target} has no worker in the pool {item['pool']}.")
         events = item["events"]
+        openings = [event["data"] for event in events if event["kind"] in (Kind.STARTED, Kind.CONTINUED)]
+        values = openings[-1] if openings else item.get("arguments")  # a server of 0.4.0 sends none
+        if values and (cause := _misfit(_function(item), values, is_new=len(events) < 2)):
+            return self._reject(item, cause)
         try:
             # A failed workflow that waits for its next attempt starts over.
             if events and events[-1]["kind"] != Kind.FAILED:
@@ -103,9 +129,12 @@ class Check:
         return True
 
     def _reject(self, item: Item, cause: str) -> bool:
-        summary = {name: item[name] for name in ("workflowId", "runId", "release")} | {"cause": cause}
-        self._misfits[_function(item), _PARTICULARS.sub("", cause)].append(summary)
+        summary = {name: item[name] for name in ("workflowId", "runId", "release")}
+        self._add_misfit(_function(item), summary, cause)
         return False
+
+    def _add_misfit(self, function: str, summary: Item, cause: str) -> None:
+        self._misfits[function, _PARTICULARS.sub("", cause)].append(summary | {"cause": cause})
 
     def _move(self, items: list[Item]) -> None:
         for _ in range(MOVE_ROUNDS):
@@ -124,6 +153,29 @@ class Check:
 
     def _send(self, runs: dict[str, int]) -> Any:
         return self.client.post(f"/releases/{quote(str(self.target), safe='')}/workflows", {"runs": runs})
+
+
+def _misfit(function: str, stored: Item, *, is_new: bool) -> str | None:
+    """Return why the local code would refuse the arguments or lose a part.
+
+    Only new arguments are validated here; a replay validates the others.
+    """
+    try:
+        values = each({name: stored[name] for name in ("args", "kwargs") if name in stored}, codec().open)
+    except TocsinError as error:
+        return str(error)
+    code = definitions.workflows[function].function
+    if problem := _parameters(code).misfit(values):
+        return f"{problem}. {_KEEP_FIELD}" if problem.endswith(" is unknown") else problem
+    try:
+        if is_new and not VARIABLE.search(str(values)):
+            data.unpack(code, values)
+    except Exception as error:  # also of the team's validators
+        return describe(error)
+    return None
+
+
+_parameters = cache(parameters_of)
 
 
 def _function(item: Item) -> str:

@@ -16,6 +16,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from random import sample
 from typing import TYPE_CHECKING, Any
@@ -27,7 +28,7 @@ from tocsin.config import topology
 from tocsin.config.queues import TASK_PREFIX, app_release, consumed, is_amqp, release_pool
 from tocsin.config.settings import Settings, load
 from tocsin.config.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
-from tocsin.errors import InvalidError
+from tocsin.errors import InvalidError, ShardUnavailableError
 from tocsin.library_versions import check_library_of
 from tocsin.model.status import Tier
 from tocsin.telemetry import traces
@@ -87,6 +88,17 @@ class TocsinApp(OwnBrokerApp):
         names = consumed(self.tiers, pools, settings.queue_spread)
         for queue in topology.queues(url, names, no_declare=is_amqp(url)):
             self.amqp.queues.select_add(queue)
+
+    def join_release(self) -> None:
+        """Register the release before any run is claimed. Raises InvalidError if its name is that of other code.
+
+        During an outage of the first shard, the runner of workflows does so later.
+        """
+        if self.settings.release and WORKFLOW in slot_counts(self.settings):
+            from tocsin_tasks.workflows import pinning
+
+            with suppress(ShardUnavailableError):
+                pinning.register(self.settings, pinning.registration_of(self.settings))
 
     def start_executor(self, queues: Sequence[str]) -> None:
         """Start the thread that executes runs; `queues` are those that this worker consumes."""

@@ -43,6 +43,7 @@ def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
     except InvalidError as error:
         print(error, file=sys.stderr)  # noqa: T201
         return NO_ENGINE
+    app.join_release()
     worker = app.WorkController(
         # Unique, because Celery's events and remote control identify a worker by its name.
         hostname=f"tocsin@{app.worker_id}",

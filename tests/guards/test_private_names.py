@@ -98,6 +98,7 @@ OVERRIDDEN = {
     "django_celery_beat.ModelEntry": "_default_now",
     "kazoo.SequentialThreadingHandler": "create_connection",
     "kombu.Mailbox": "get_queue",
+    "kombu.Producer": "publish",
     "kombu.Node": "handle handle_message",
     "psycopg.AsyncConnection": "wait",
     "psycopg.Connection": "wait",

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
+from collections import defaultdict
 from datetime import datetime
 from functools import partial
 from operator import attrgetter
+from typing import Any
 
 from pydantic import Field
 from sqlalchemy import Connection
@@ -22,25 +23,30 @@ from tocsin.store.shards import Shard, spares, transactions
 from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import driver
-from tocsin.store.workflows import live_histories, pins
+from tocsin.store.workflows import live_histories, pins, release_needs
+from tocsin.store.workflows.release_needs import Need
 from tocsin_api.http.bodies import ReasonBody
 from tocsin_api.http.pagination import Cursor, Limit, Pager, check_complete
 from tocsin_api.http.query import Query
 from tocsin_api.http.request import Call, Operation
-from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
+from tocsin_api.http.responses import ApiError, ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.workflows import HistoryEvent
 
 
 class ReleaseOut(Out):
-    """Release that is current, or has workers or live workflows."""
+    """Release that is current, has workers, or is needed."""
 
     name: str
     current: bool = Field(description="Whether new workflows begin on it.")
     upcoming: bool = Field(description="Whether it is newer than the current one, and was never activated.")
     pools: list[str]
+    teams: list[str] = Field(description="Teams that its workers serve (TOCSIN_TEAMS); empty or `*`: all.")
     workers: int = Field(description="Workers in service.")
-    workflows: int = Field(description="Live workflows of all teams that need it.")
+    workflows: int = Field(
+        description="Live workflows that are assigned to it; for an operator, of all teams."
+    )
     can_stop: bool = Field(description="Whether its workers can be stopped.")
+    needed_for: list[str] = Field(description="Descriptions of the work that needs it, unless it is current.")
     activated_at: datetime | None
 
 
@@ -68,6 +74,7 @@ class LiveHistoryOut(Out):
     pool: str
     release: str | None
     events: list[HistoryEvent]
+    arguments: dict[str, Any] | None = Field(description="`args` and `kwargs`, if it has no events yet.")
     has_more: bool = Field(description="Whether GET /workflows/{runId}/history has further events.")
 
 
@@ -94,52 +101,87 @@ class MovedWorkflowsOut(Out):
         description="Without workflows that have ended, continued, or are being executed."
     )
     pools: list[str] = Field(description="Pools of the release; workflows of other pools are not moved.")
-    sources: list[str] = Field(description="`module:digest` of the modules that define its workflows.")
+    sources: list[str] = Field(
+        description="`module:digest` of the modules that define its workflows and activities."
+    )
 
 
 def _registered(call: Call) -> Releases:
     return call.first_shard(lambda conn: releases.read(driver(conn)))
 
 
-def _served(call: Call, registered: Releases) -> Release:
-    """Return the release that the path names. Raises NotFoundError, ConflictError."""
+def _release(call: Call, registered: Releases) -> Release:
+    """Return the release that the path names. Raises NotFoundError, also for one of other teams."""
     name = call.path["release_name"]
-    if (release := registered.get(name)) is None:
+    release = registered.get(name)
+    if release is None or not (call.namespace in release.teams or call.principal.may(Scope.CLUSTER)):
         raise NotFoundError(
-            f"release {name[:80]!r} not found: no worker was started with this TOCSIN_RELEASE"
+            f"release {name[:80]!r} not found: no worker of this team was started with this TOCSIN_RELEASE"
         )
-    if not release.workers:
-        fix = f"first start a worker with TOCSIN_RELEASE={name}"
-        raise ConflictError(f"release {name} has no worker in service", code="release_unserved", fix=fix)
     return release
 
 
+def _check_served(release: Release) -> None:
+    if not release.workers:
+        fix = f"first start a worker with TOCSIN_RELEASE={release.name}"
+        raise ConflictError(
+            f"release {release.name} has no worker in service", code="release_unserved", fix=fix
+        )
+
+
+def _check_may_activate(call: Call, release: Release) -> None:
+    if release.teams.names != {call.namespace} and not call.principal.may(Scope.CLUSTER):
+        raise ApiError(
+            "forbidden",
+            f"release {release.name} also serves other teams than {call.namespace}",
+            fix=f"start its workers with TOCSIN_TEAMS={call.namespace}, or ask an admin of {call.settings.operators}",
+        )
+
+
 def index(call: Call) -> ApiResponse:
-    """GET /releases"""
-    registered, counts = _registered(call), Counter[str]()
-    for shard in spares.without_empty(call.settings.shards) if registered.ranked else ():
-        for usage in transactions.run(shard, lambda conn: pins.usage(driver(conn), registered)):
-            counts[usage.release] += usage.workflows
-    items = []
-    # The retention may have removed a release that workflows still need.
-    for name in dict.fromkeys([*(release.name for release in registered.ranked), *counts]):
-        release = registered.get(name)
-        is_current, workers = (registered.is_current(release), release.workers) if release else (False, 0)
-        is_upcoming = release is not None and registered.is_upcoming(release)
-        if is_current or workers or counts[name]:
-            items.append(serialize(
-                ReleaseOut, name=name, current=is_current, pools=sorted(release.pools) if release else [],
-                workers=workers, workflows=counts[name], can_stop=not (is_current or is_upcoming or counts[name]),
-                upcoming=is_upcoming, activated_at=release and release.activated_at,
-            ))  # fmt: skip
+    """GET /releases: a team sees those whose workers name it."""
+    registered, workers = call.first_shard(
+        lambda conn: (releases.read(driver(conn)), releases.workers(driver(conn)))
+    )
+    team = None if call.principal.may(Scope.CLUSTER) else call.namespace
+    names = [release.name for release in registered.ranked if team is None or team in release.teams.names]
+    needs: list[Need] = []
+    for shard in spares.without_empty(call.settings.shards) if names else ():
+        needs += transactions.run(
+            shard, lambda conn: release_needs.of_shard(driver(conn), registered, workers)
+        )
+    by_release: dict[str, list[Need]] = {name: [] for name in names}
+    for need in release_needs.total(needs):
+        # The retention may have removed a release that workflows still need.
+        if need.release in by_release or (team in (None, need.team) and not registered.get(need.release)):
+            by_release.setdefault(need.release, []).append(need)
+    views = [_release_view(name, registered, needs, team) for name, needs in by_release.items()]
+    items = [view for view in views if view["current"] or view["workers"] or view["neededFor"]]
     return as_json(serialize(ReleasePage, items=sorted(items, key=lambda item: not item["current"])))
+
+
+def _release_view(name: str, registered: Releases, needs: list[Need], team: str | None) -> Json:
+    release = registered.get(name)
+    is_current = release is not None and registered.is_current(release)
+    is_upcoming = release is not None and registered.is_upcoming(release)
+    visible = [need for need in needs if team is None or need.team in (None, team)]
+    descriptions = [*sorted(map(str, visible)), *(["work of other teams"] if visible != needs else [])]
+    return serialize(
+        ReleaseOut, name=name, current=is_current, upcoming=is_upcoming,
+        pools=sorted(release.pools) if release else [], teams=sorted(release.teams.names) if release else [],
+        workers=release.workers if release else 0, activated_at=release and release.activated_at,
+        workflows=sum(need.total for need in visible if need.kind == "workflows"),
+        can_stop=not (is_current or is_upcoming or needs), needed_for=[] if is_current else descriptions,
+    )  # fmt: skip
 
 
 async def activate(call: Call) -> ApiResponse:
     """POST /releases/{releaseName}/activate: returns when all workers follow the change."""
 
     def make_current() -> list[str]:
-        release = _served(call, registered := _registered(call))
+        release = _release(call, registered := _registered(call))
+        _check_may_activate(call, release)
+        _check_served(release)
         call.first_shard(lambda conn: releases.activate(driver(conn), release.name))
         call.record_change()
         return [other.name for other in registered.related(release) if other is not release]
@@ -187,7 +229,7 @@ def _history_view(workflow: live_histories.LiveHistory) -> Json:
 
 def move(call: Call) -> ApiResponse:
     """POST /releases/{releaseName}/workflows"""
-    release = _served(call, _registered(call))
+    _check_served(release := _release(call, _registered(call)))
     by_shard: dict[Shard, dict[RunKey, int]] = defaultdict(dict)
     for run_id, last_event in call.body.runs.items():
         if (key := parse_run_id(run_id)) is None:
@@ -214,12 +256,11 @@ def move(call: Call) -> ApiResponse:
 OPERATIONS = (
     Operation(
         "listReleases", "GET", "/releases", index, "List releases with their workers and live workflows",
-        tag="workflows", response=ReleasePage, needs=Scope.CLUSTER,
+        tag="workflows", response=ReleasePage,
     ),
     Operation(
         "activateRelease", "POST", "/releases/{release_name}/activate", activate, "Make a release the current one",
         tag="workflows", request=ReasonBody, response=ReleasePage, problems=("not_found", "release_unserved"),
-        needs=Scope.CLUSTER,
     ),
     Operation(
         "moveWorkflows", "POST", "/releases/{release_name}/workflows", move, "Move live workflows to a release",

@@ -6,8 +6,6 @@ of a team go to the broker of its newest beat, and the oldest live beat with a b
 
 from __future__ import annotations
 
-import hashlib
-import json
 from collections.abc import Sequence
 from datetime import timedelta
 from math import inf
@@ -15,6 +13,7 @@ from typing import Any
 from uuid import uuid4
 
 from tocsin.clock import monotonic
+from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.store.shards.connections import Connection
 
@@ -35,9 +34,7 @@ class BrokerRole:
         if settings.delayed_broker_url:
             app_broker = settings.with_broker(settings.delayed_broker_url)
         self.settings = settings = app_broker or settings  # with the broker of the delayed tasks
-        addresses = sorted(url.rpartition("@")[2].rpartition("://")[2] for url in settings.broker_urls)
-        options = [settings.broker_options.get(name) for name in ("global_keyprefix", "master_name")]
-        self.broker = hashlib.sha256(json.dumps([addresses, options]).encode()).hexdigest()[:16]
+        self.broker = topology.broker_id(settings.broker_urls, settings.broker_options)
         self.beat_id = uuid4()  # under which a beat with this node registers
         self.other_teams: Sequence[str] = ()  # whose tasks belong to another broker
         self.leads: bool | None = None  # None: partition 0 decides

@@ -102,7 +102,8 @@ class ShardLoop:
         self.is_empty_spare = False  # it counts as down, but nothing waits for it
         self.failing = False  # the last round raised an exception
         self._looked_at = float("-inf")
-        self._unclaimed: deque[tuple[Sequence[RunKey], float]] = deque()  # with their least age
+        # With their least age, and the queues that have workers.
+        self._unclaimed: deque[tuple[Sequence[RunKey], float, Sequence[str] | None]] = deque()
         self._look_took = 0.0  # seconds
         self._round_began = monotonic()
         self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
@@ -153,9 +154,11 @@ class ShardLoop:
         self._next["look"] = min(self._next["look"], self._looked_at + pause)
         self._wake.set()
 
-    def republish(self, keys: Sequence[RunKey], *, older_than: float) -> None:
+    def republish(
+        self, keys: Sequence[RunKey], *, older_than: float, served: Sequence[str] | None = None
+    ) -> None:
         """Publish these runs again with the next reaping, if they are still unclaimed; any thread."""
-        self._unclaimed = deque((group, older_than) for group in groups(keys, lambda key: key))
+        self._unclaimed = deque((group, older_than, served) for group in groups(keys, lambda key: key))
 
     def stop(self) -> None:
         """Release all partitions and end; join `thread` to wait for it."""
@@ -379,8 +382,8 @@ class ShardLoop:
         if results[0].fired_at is None:  # otherwise further leases may be left
             self._lease_cursor.end(None)
         if unclaimed := self._unclaimed:
-            keys, age = unclaimed.popleft()
-            results.append(reaping.republish(conn, owned, keys, older_than=age))
+            keys, age, served = unclaimed.popleft()
+            results.append(reaping.republish(conn, owned, keys, older_than=age, served=served))
         if unclaimed or results[0].has_more:
             self._next["reap"] = 0.0
         for result in results:

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from psycopg import Connection
-
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import SESSION, PeriodicService
 from tocsin.config.settings import Settings
-from tocsin.ids import RunKey
 from tocsin.store.attempts import reaping
 from tocsin.store.shards.connections import CUSTOM_PLANS
 
@@ -32,17 +29,15 @@ class Sweeper(PeriodicService):
     def _sweep(self, loop: ShardLoop) -> bool:
         conn, owned = self._connections.to(loop.shard), loop.epochs
         keys = reaping.unclaimed(conn, owned, older_than=self._settings.republish_after)
-        if keys:
-            self.attempt(f"workers of shard {loop.shard.name}", self._report_unserved, conn, keys)
-        loop.republish(keys, older_than=self._settings.republish_after)
+        served = self._served_queues() if keys else None
+        if served is not None:
+            self.attempt(f"workers of shard {loop.shard.name}", reaping.report_unserved, conn, keys, served)
+        loop.republish(keys, older_than=self._settings.republish_after, served=served)
         if reaping.release_stuck(conn, owned):
             loop.wake()
         return len(keys) >= reaping.PAGE
 
-    def _report_unserved(self, conn: Connection, keys: Sequence[RunKey]) -> None:
-        from tocsin.store.workflows.waits import (
-            served_queues,  # needs SQLAlchemy, which other nodes do without
-        )
+    def _served_queues(self) -> Sequence[str] | None:
+        from tocsin.store.workflows import waits  # needs SQLAlchemy, which other nodes do without
 
-        if (served := served_queues(self._settings.shards)) is not None:
-            reaping.report_unserved(conn, keys, served)
+        return waits.served_queues(self._settings.shards)

@@ -59,7 +59,7 @@ def check(
     output: ResultOutput = None,
     server: Server = None,
 ) -> int:
-    """Replay all live workflows against the local code; exit code 1 if some do not fit."""
+    """Check all live workflows and jobs against the local code; exit code 1 if some do not fit."""
     from tocsin_cli.release_check import Check
     from tocsin_cli.workflow_code import import_modules, use_hash_seed_of_workers
 
@@ -69,14 +69,21 @@ def check(
         replay = Check(client, function or ["*"], move_to)
         groups = replay.run()
     for group in () if output else groups:
-        names = ", ".join(item["workflowId"] for item in group["workflows"][:_MAX_NAMED_WORKFLOWS])
+        names = ", ".join(_name(item) for item in group["workflows"][:_MAX_NAMED_WORKFLOWS])
         more = ", …" if group["count"] > _MAX_NAMED_WORKFLOWS else ""
         print(f"{group['count']} of {group['workflow']} ({names}{more})\n  {group['cause']}")
-    fitting = replay.checked - sum(group["count"] for group in groups)
-    moved = f"; {replay.moved} moved to {move_to}" if move_to else ""
-    note(f"the code fits {fitting} of {counted(replay.checked, 'live workflow')}{moved}")
+    misfits = [item for group in groups for item in group["workflows"]]
+    jobs = sum("job" in item for item in misfits)
+    summary = f"{replay.checked - len(misfits) + jobs} of {counted(replay.checked, 'live workflow')}"
+    if replay.checked_jobs:
+        summary += f" and {replay.checked_jobs - jobs} of {counted(replay.checked_jobs, 'job')}"
+    note(f"the code fits {summary}" + (f"; {replay.moved} moved to {move_to}" if move_to else ""))
     emit_result({"checked": replay.checked, "moved": replay.moved, "misfits": groups}, output, name="checked")
     return ExitCode.NO if groups else ExitCode.OK
+
+
+def _name(misfit: dict[str, Any]) -> str:
+    return f"job {misfit['job']}" if "job" in misfit else str(misfit["workflowId"])
 
 
 def _show(releases: list[dict[str, Any]], output: Format) -> None:
@@ -85,6 +92,9 @@ def _show(releases: list[dict[str, Any]], output: Format) -> None:
         "WORKFLOWS": "workflows", "STATE": _state,
     }  # fmt: skip
     emit(releases, output, name="name", table=table_of(columns))
+    for release in releases if output in (Format.TABLE, Format.WIDE) else ():
+        for need in release.get("neededFor", ()):
+            note(f"{release['name']} is needed for {need}")
 
 
 def _state(release: dict[str, Any]) -> str:

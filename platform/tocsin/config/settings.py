@@ -38,6 +38,7 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.model.access import Role
 from tocsin.model.job import DEFAULT_POOL
 from tocsin.model.release import RELEASE_PATTERN
+from tocsin.model.served_teams import ServedTeams
 from tocsin.model.validation_messages import FIXES, detail
 from tocsin.security.egress import Egress, parse_egress
 from tocsin.security.envelope import Keyring, parse_secret_keys
@@ -403,6 +404,11 @@ class Settings(
         DEFAULT_POOL,
         description="Pools that a worker serves, separated by commas; jobs select one with `pool`.",
     )
+    teams: str = Field(
+        "",
+        description="Teams whose runs a worker executes, separated by commas; `*` or empty: all. Its workflows, "
+        "functions, release and Celery app belong to these teams; see docs/operation/access.md.",
+    )
     release: str = Field(
         "",
         description="Name of the release of a worker's workflows, such as `shop-1.4.2`. A workflow stays on the "
@@ -627,7 +633,7 @@ class Settings(
         if self.zookeeper_next_auth and not self.zookeeper_auth:
             raise ValueError("TOCSIN_ZOOKEEPER_NEXT_AUTH needs TOCSIN_ZOOKEEPER_AUTH, which it will replace")
         _ = self.shards, self.broker_urls, self.pool_names, self.egress, self.signing_keys, self.policy
-        _ = self.group_roles
+        _ = self.group_roles, self.served_teams
         return self
 
     @cached_property
@@ -652,6 +658,14 @@ class Settings(
     def pool_names(self) -> list[str]:
         """Return the pools that a worker serves. Raises ValueError."""
         return parse_pools(self.pools.split(","))
+
+    @cached_property
+    def served_teams(self) -> ServedTeams:
+        """Return the teams that a worker serves. Raises ValueError."""
+        try:
+            return ServedTeams.parse(self.teams)
+        except ValueError as error:
+            raise ValueError(f"TOCSIN_TEAMS: {error}") from None
 
     @cached_property
     def shards(self) -> ShardMap:

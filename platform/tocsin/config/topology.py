@@ -10,11 +10,13 @@ and both by the kernel if written data is not acknowledged for as long.
 
 from __future__ import annotations
 
+import hashlib
+import json
 import logging
 import socket
 import ssl
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -82,6 +84,17 @@ def connection(settings: Settings, url: str) -> Any:
     """Return kombu's connection to this broker, which is not yet open."""
     connect: Any = Connection
     return connect(url, **connection_arguments(settings, url))
+
+
+def broker_id(urls: Iterable[str], options: Mapping[str, Any]) -> str:
+    """Return a hash of a broker's addresses that does not depend on credentials or on default values."""
+    connect: Any = Connection
+    addresses = sorted(
+        f"{info['hostname']}:{info['port']}/{str(info['virtual_host']).strip('/') or 0}"
+        for info in (connect(url).info() for url in urls)
+    )
+    scope = [options.get(name) for name in ("global_keyprefix", "master_name")]
+    return hashlib.sha256(json.dumps([addresses, scope]).encode()).hexdigest()[:16]
 
 
 def tls_options(settings: Settings, url: str) -> dict[str, Any]:

@@ -163,6 +163,12 @@ KINDS: dict[str, Kind] = {
     "queues_unserved": Kind(
         E, "start a worker (`{command}`), or run `tocsin worker uncordon` for a cordoned one"
     ),
+    "team_unserved": Kind(
+        E, "add {team} to TOCSIN_TEAMS of a worker of this pool, or change the `pool` of the jobs"
+    ),
+    "code_shared": Kind(
+        W, "set TOCSIN_TEAMS of these workers to the teams that own their code, or to * for all"
+    ),
     "workers_lost": Kind(
         W, "find the cause in its log or in the kernel's log, and restart it; other workers retry its runs"
     ),

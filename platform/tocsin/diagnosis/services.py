@@ -8,7 +8,7 @@ from datetime import timedelta
 from tocsin import __version__
 from tocsin.config import topology
 from tocsin.config.queues import DEAD, QUEUES, is_amqp
-from tocsin.diagnosis import waiting_work
+from tocsin.diagnosis import teams, waiting_work
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.access import EXPIRES_SOON
@@ -17,7 +17,7 @@ from tocsin.store.cluster import releases
 from tocsin.store.cluster.state import REMEMBERED
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import QueueGroup
-from tocsin.store.workflows import pins
+from tocsin.store.workflows import release_needs
 
 OLDEST_RABBITMQ = (3, 10)
 _HALTED = "SELECT halted_at, coalesce(halt_reason, '') FROM shard_identity WHERE halted_at IS NOT NULL"
@@ -140,15 +140,22 @@ def served(cluster: Cluster) -> Iterator[Finding]:
 
 
 def unserved_releases(cluster: Cluster) -> Iterator[Finding]:
-    """Check for releases without a worker that have live workflows, or that get the starts of running releases."""
+    """Check for releases without a worker that are needed, or that get the starts of running releases."""
     if cluster.first is None or not (registered := releases.read(cluster.first)).ranked:
         return
-    for conn in cluster.databases.values():
-        for name, function, count, example in pins.usage(conn, registered):
-            if not ((release := registered.get(name)) and release.workers):
-                workflows = example if count == 1 else f"{example} and {count - 1} more"
-                detail = f"release {name} has no worker for its live workflows of {function}: {workflows}"
-                yield finding("release_unserved", detail, release=name)
+    workers = releases.workers(cluster.first)
+    needs = [
+        need
+        for conn in cluster.databases.values()
+        for need in release_needs.of_shard(conn, registered, workers)
+    ]
+    for need in release_needs.total(needs):
+        if need.kind != "activities" and not ((release := registered.get(need.release)) and release.workers):
+            yield finding(
+                "release_unserved",
+                f"release {need.release} has no worker for its {need}",
+                release=need.release,
+            )
     for release in filter(registered.is_current, registered.ranked):
         if not release.workers and any(other.workers for other in registered.related(release)):
             detail = f"release {release.name} is current and has no worker, so new workflows wait"
@@ -178,6 +185,8 @@ CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
     queues,
     served,
     unserved_releases,
+    teams.shared_code,
+    teams.unserved_teams,
     waiting_work.stuck_workflows,
     waiting_work.upstream_jobs,
     tokens,

@@ -15,10 +15,10 @@ from importlib import import_module
 from typing import Any, Protocol
 
 from tocsin.errors import InvalidError, Problem
+from tocsin.model.parameters import SEALED as SEALED
 from tocsin.workflows.errors import CodecError, describe
 from tocsin.workflows.history import Event
 
-SEALED = "tocsin/sealed"  # the only key of an object that holds an encoded value
 _VALUES = ("result", "value", "details", "traceback", "digest")
 
 

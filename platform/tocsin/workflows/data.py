@@ -19,6 +19,7 @@ from typing import Any
 
 from pydantic import PydanticUserError, TypeAdapter, ValidationError
 
+from tocsin.model.parameters import TYPED as TYPED
 from tocsin.workflows import round_trip
 from tocsin.workflows.declared import MAX_CACHED, Declared, declared_by
 from tocsin.workflows.errors import NotJsonError
@@ -30,7 +31,6 @@ from tocsin.workflows.rules import CURRENT_RULES, chapter_rules
 from tocsin.workflows.signatures import UNRESOLVED_FIX, Signature, signature_of
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
-TYPED = "tocsin/typed"  # the only key of an object that holds a text typed on a command line
 _CONTAINERS = (list, dict, set, frozenset, tuple)
 # Errors that may depend on the time or the machine. Only the receiver reports them, since a replay must not differ.
 _UNSTABLE_ERRORS = ("value_error", "assertion_error", "path_", "date_past", "date_future", "datetime_past",

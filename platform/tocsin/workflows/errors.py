@@ -53,10 +53,17 @@ class CodecError(OutsideError):
     """Value that this process cannot decode, because it has no codec or another key."""
 
 
+class NewerRulesError(OutsideError):
+    """History or activity that a later version of tocsin has written, by rules that this one does not know."""
+
+
 class DeterminismError(TocsinError):
     """Workflow code that does not match its history. `place` is the number of the event."""
 
-    def __init__(self, place: int, recorded: str, now: str, *, began_with: str = "") -> None:
+    def __init__(
+        self, place: int, recorded: str, now: str, *, began_with: str = "", raised: str = ""
+    ) -> None:
+        outcome = f"raises {raised.rstrip('.')}" if raised else f"requests {now!r}"
         fix = (
             "It fits up to this failure: `tocsin workflow reset` continues from there."
             if recorded == "failed"
@@ -64,7 +71,7 @@ class DeterminismError(TocsinError):
         )
         super().__init__(
             f"the workflow's code does not match its history: event {place} is {recorded!r}, but the code now "
-            f"requests {now!r}. {fix}"
+            f"{outcome}. {fix}"
             + (
                 f" The workflow was started with {began_with}: keep a worker with that version until the "
                 "workflow has ended."

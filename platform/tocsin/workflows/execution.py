@@ -20,7 +20,7 @@ import decimal
 import logging
 import platform
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -79,8 +79,11 @@ class Execution(Decisions):
         self.attempt = 1  # attempt number in the job's retry policy
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
         self.chapter_bytes = 0
-        self.is_superseded = False  # another release executes the next chapter
-        self.has_left = False  # that chapter has begun, so this execution has `ended`
+        # Returns the other release that executes a next chapter with these arguments.
+        self.find_successor: Callable[[data.Values], str | None] | None = None
+        self.successor: str | None = None  # that chapter has begun, so this execution has `ended`
+        self.arguments_error: str | None = None  # why the function has refused the arguments of the chapter
+        self.was_handed_over = False  # another release has begun the chapter
         self._python = ""  # Python version at the start of the chapter
 
     def _clear(self, now: float = 0.0) -> None:
@@ -102,6 +105,11 @@ class Execution(Decisions):
     def chapter_events(self) -> int:
         """Number of events in this chapter."""
         return self.events - self.began + 1
+
+    @property
+    def has_left(self) -> bool:
+        """Whether another release executes the next chapter."""
+        return self.successor is not None
 
     @property
     def is_over(self) -> bool:
@@ -185,7 +193,7 @@ class Execution(Decisions):
         events, is_new = list(history), self._main is None
         delivered, repeated = messages.delivery_by_name(events)
         if repeated & self.mailbox.delivered_names:
-            raise self._differs("a repeated signal", "nothing")
+            raise self._differs("a repeated signal", None)
         position = (self.events, self.began, self.began_before, self.workflow_id, self.origin)
         candidates, errors = [self.mailbox.delivered_names | delivered], list[DeterminismError]()
         for names in islice(candidates, _MAX_REPLAYS if is_new else 1):
@@ -586,7 +594,7 @@ class Execution(Decisions):
         self._seq = first.get("after", 0)
         self._seed, self.origin = seed, first.get("origin", self.origin)
         self._recorded_ids = {seq: ids for seq, ids in self._recorded_ids.items() if seq > self._seq}
-        self._python = first.get("python", "")
+        self._python, self.was_handed_over = first.get("python", ""), "more" in first
         self._cancel_next = first.get("cancel")
         self.mailbox.begin_chapter(first)
         self.loop.causes.step, self._cancelled = 0, first.get("cancelled")
@@ -597,7 +605,7 @@ class Execution(Decisions):
         try:
             if self._cancelled is not None:  # before its start
                 raise asyncio.CancelledError
-            args, kwargs = self.arguments(self.workflow.function, values)
+            args, kwargs = self._chapter_arguments(values)
             result = data.pack_result(self.workflow.function, await self.workflow.function(*args, **kwargs))
             self.within_limit(result, "the result of the workflow")
         except BaseException as error:
@@ -606,6 +614,13 @@ class Execution(Decisions):
             if self._next_values is None:
                 self.decide(Kind.SUCCEEDED, result=result)
                 self.ended = True
+
+    def _chapter_arguments(self, values: data.Values) -> tuple[list[Any], dict[str, Any]]:
+        try:
+            return self.arguments(self.workflow.function, values)
+        except Exception as error:
+            self.arguments_error = describe(error)
+            raise
 
     def _end_with(self, error: BaseException) -> None:
         """End the chapter with the exception that its code raised."""
@@ -682,8 +697,10 @@ class Execution(Decisions):
             seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=CURRENT_RULES.number, python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
         )  # fmt: skip
-        if self.is_superseded and not self._replaying and self._script is None:
-            continued.data["more"] = self.has_left = self.ended = True
+        if self.find_successor and not self._replaying and self._script is None:
+            self.successor = self.find_successor(values)
+        if self.has_left:
+            continued.data["more"] = self.ended = True
         else:
             self._begin(continued.data)
 
@@ -714,7 +731,7 @@ class Execution(Decisions):
 
     def _expect_no_decision(self, recorded: str) -> None:
         if self._decided:
-            raise self._differs(recorded, str(self._decided[0]))
+            raise self._differs(recorded, self._decided[0])
 
     def _compare(self, recorded: Event, rules: Rules) -> None:
         """Check that the next decision is the recorded one."""
@@ -724,7 +741,7 @@ class Execution(Decisions):
         if decision is None or (decision.kind, decision.seq, decision.data.get("name")) != (
             recorded.kind, recorded.seq, recorded.data.get("name"),
         ):  # fmt: skip
-            raise self._differs(str(recorded), str(decision or "nothing"))
+            raise self._differs(str(recorded), decision)
         if rules.compares_values and "recordArgs" not in recorded.data and "recordArgs" not in decision.data:
             for name in _VALUES:
                 if not self._classes.are_same(recorded.data.get(name), decision.data.get(name)):
@@ -734,9 +751,12 @@ class Execution(Decisions):
         if decision.kind is Kind.TIMER_WANTED:
             self._timers.move(decision.seq, datetime.fromisoformat(recorded.data["fireAt"]).astimezone(UTC))
 
-    def _differs(self, recorded: str, now: str) -> DeterminismError:
+    def _differs(self, recorded: str, decision: Event | None) -> DeterminismError:
         python = f"Python {self._python}" if self._python not in ("", PYTHON) else ""
-        return DeterminismError(self.events, recorded, now, began_with=python)
+        error = decision.data.get("error", "") if decision and decision.kind is Kind.FAILED else ""
+        return DeterminismError(
+            self.events, recorded, str(decision or "nothing"), began_with=python, raised=error
+        )
 
 
 def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:

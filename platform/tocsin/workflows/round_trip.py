@@ -28,6 +28,8 @@ from typing import Any
 
 from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
 
+from tocsin.model.parameters import CLASS as CLASS
+from tocsin.model.parameters import VALUE as VALUE
 from tocsin.workflows import zoned_times
 from tocsin.workflows.declared import Declared, Shape, declared_by, is_record, shape_of
 from tocsin.workflows.errors import NotJsonError
@@ -44,7 +46,6 @@ from tocsin.workflows.plain_json import (
 )
 from tocsin.workflows.rules import chapter_rules
 
-CLASS, VALUE = "tocsin/class", "tocsin/value"
 SECRETS = (SecretStr, SecretBytes, Secret)
 
 

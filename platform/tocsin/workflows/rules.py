@@ -11,6 +11,8 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any
 
+from tocsin.workflows.errors import NewerRulesError
+
 
 class Rules:
     """Rules of one number. The comments describe the behaviour without a rule."""
@@ -59,17 +61,31 @@ class Rules:
         )
 
 
-_numbered = cache(Rules)
-CURRENT_RULES = _numbered(5)
+CURRENT_RULES = Rules(5)
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[Rules] = ContextVar("tocsin_rules", default=CURRENT_RULES)
 
 
+@cache
+def _numbered(number: int) -> Rules:
+    if number > CURRENT_RULES.number:
+        raise NewerRulesError(
+            f"a later version of tocsin has written this workflow (rules {number}): upgrade this process"
+        )
+    return CURRENT_RULES if number == CURRENT_RULES.number else Rules(number)
+
+
 def rules_of_chapter(first_event: Mapping[str, Any]) -> Rules:
-    """Return the rules in the data of a chapter's first event. Rules 1 have stored no number."""
+    """Return the rules in the data of a chapter's first event. Rules 1 have stored no number.
+
+    Raises NewerRulesError.
+    """
     return _numbered(first_event.get("rules", 1))
 
 
 def rules_of_activity(request: Mapping[str, Any]) -> Rules:
-    """Return the rules of the chapter that has requested an activity's run. Rules 1 and 2 have stored no number."""
+    """Return the rules of the chapter that has requested an activity's run. Rules 1 and 2 have stored no number.
+
+    Raises NewerRulesError.
+    """
     return _numbered(request.get("rules", 2))

@@ -6,16 +6,21 @@ precedence over those of others.
 
 A workflow worker with an app publishes a step to the queue of the step's app. Any other run reaches that queue
 through the first worker that gets it.
+
+An app counts only for the teams that its process serves. Other processes on the same broker do not send the tasks of
+further teams to its queues.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping
 from math import inf
 from threading import Lock
+from typing import Any
 
 import psycopg
+from celery import Celery
 
 from tocsin import clock
 from tocsin.config.queues import app_release, release_pool
@@ -25,10 +30,12 @@ from tocsin.store.attempts.records import Claimed
 from tocsin.store.cluster import celery_apps
 from tocsin.store.cluster.celery_apps import RegisteredApp
 from tocsin.store.shards import connect
+from tocsin_tasks.celery_tasks import destinations
 
 log = logging.getLogger(__name__)
 _CACHE_SECONDS = 5.0
 _OUTAGE_CACHE_SECONDS = 60.0
+_APPS_UNKNOWN = "the Celery apps of the other workers are unknown, because the first shard is unavailable"
 DATABASE_ERRORS = (psycopg.Error, ShardUnavailableError)
 
 
@@ -40,6 +47,10 @@ class OtherWorkerError(Exception):
         self.release = release
 
 
+class ForeignAppError(Exception):
+    """A message for the workers of an app that does not serve the run's team."""
+
+
 class AppDirectory:
     """Cached view of the registered apps. Used by several threads."""
 
@@ -48,13 +59,48 @@ class AppDirectory:
         self._apps: list[RegisteredApp] | None = None
         self._served_pools: set[str] = set()
         self._expires_at = -inf
+        self._broker = destinations.SHARED_BROKER
+        self._destinations = self._tasks = frozenset[str]()
 
-    def register(self, name: str, tasks: Sequence[str]) -> None:
-        """Record that this process has the app. Raises DATABASE_ERRORS."""
-        settings = self._settings
+    def set_app(self, app: Celery, *, is_plain: bool) -> None:
+        """Note the app through which this process sends."""
+        self._broker = destinations.broker_of(app, self._settings)
+        self._destinations = frozenset() if is_plain else destinations.of_app(app)
+        self._tasks = frozenset(() if is_plain else app.tasks)
+
+    def register(self, name: str) -> int:
+        """Record that this process has its app; return the number of tasks. Raises DATABASE_ERRORS."""
+        settings, tasks = (
+            self._settings,
+            frozenset(task for task in self._tasks if not task.startswith("celery.")),
+        )
+        app = RegisteredApp(
+            settings.namespace, name, "", tasks, settings.served_teams, self._broker, self._destinations
+        )
         with connect(settings.shards.shards[0].url) as conn:
-            celery_apps.register(conn, settings.namespace, name, tasks, settings.pool_names)
+            celery_apps.register(conn, app, settings.pool_names)
         self._expires_at = -inf
+        return len(tasks)
+
+    def check_message(self, team: str, options: Mapping[str, Any]) -> None:
+        """Raise ForeignAppError for the arguments of kombu's `publish`, or OtherWorkerError if that is unknown."""
+        names = destinations.of_message(options) - self._destinations
+        tasks = {(options.get("headers") or {}).get("task")} - self._tasks - {None}
+        if not names and not tasks:
+            return
+        if (registered := self._registered()) is None:
+            if tasks:
+                raise OtherWorkerError(_APPS_UNKNOWN)
+            return  # the app's own tasks must not depend on the first shard
+        apps = [app for app in registered if app.broker == self._broker]
+        for app in apps:
+            if team in app.teams:
+                names, tasks = names - app.destinations, tasks - app.tasks
+        for app in apps:
+            if taken := names & app.destinations or tasks & app.tasks:
+                raise ForeignAppError(
+                    f"{min(taken)} belongs to a Celery app that does not serve the team {team} (TOCSIN_TEAMS)"
+                )
 
     def check(
         self,
@@ -75,10 +121,10 @@ class AppDirectory:
         if app and not is_own and (claimed.beat_app or any(other.name == app for other in registered or ())):
             raise self._needs(claimed, app)
         if registered is None:
-            raise OtherWorkerError(
-                "the Celery apps of the other workers are unknown, because the first shard is unavailable"
-            )
-        apps = [other for other in registered if other.pool == claimed.pool]
+            raise OtherWorkerError(_APPS_UNKNOWN)
+        apps = [
+            other for other in registered if other.pool == claimed.pool and claimed.namespace in other.teams
+        ]
         if app and is_own:
             owners = [other for other in apps if other.name == app]
         else:

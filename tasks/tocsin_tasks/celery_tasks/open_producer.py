@@ -10,7 +10,7 @@ Weakness: a task's message written in the moment in which an outage begins can a
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from traceback import walk_tb
 from typing import Any
@@ -33,6 +33,17 @@ class BrokerError(Exception):
     """Failure of the broker or of the connection to it, as opposed to one of the app's code."""
 
 
+class CheckedProducer(Producer):
+    """Producer that passes the options of each message to `check`, after the app has chosen its route."""
+
+    check: Callable[[Mapping[str, Any]], None] | None = None
+
+    def publish(self, body: Any, routing_key: Any = None, *args: Any, **options: Any) -> Any:
+        if self.check is not None:
+            self.check(options | {"routing_key": routing_key})
+        return super().publish(body, routing_key, *args, **options)  # type: ignore[no-untyped-call]
+
+
 def producer_pool(app: Celery, size: int) -> Any:
     """Return producers for the app's broker whose connections time out, and wait for RabbitMQ's confirmations.
 
@@ -46,12 +57,12 @@ def producer_pool(app: Celery, size: int) -> Any:
         **({"confirm_publish": True} if is_amqp(url) else {}),
     }
     connections = app.connection_for_write(transport_options=options).Pool(size)
-    return ProducerPool(connections, limit=size)  # type: ignore[no-untyped-call]
+    return ProducerPool(connections, limit=size, Producer=CheckedProducer)  # type: ignore[no-untyped-call]
 
 
 @contextmanager
-def open_producer(pool: Any) -> Iterator[Producer]:
-    """Yield a producer of the pool.
+def open_producer(pool: Any, check: Callable[[Mapping[str, Any]], None]) -> Iterator[Producer]:
+    """Yield a producer of the pool, which sends no message for which `check` raises.
 
     Raises BrokerError if the broker is unreachable or takes no messages, also while the producer is used.
     """
@@ -66,9 +77,10 @@ def open_producer(pool: Any) -> Iterator[Producer]:
     is_open = False
     try:
         with pool.acquire(block=True) as producer:
+            producer.check = None
             # The broker may have closed this connection while it was idle: one more try costs nothing.
             producer.connection.ensure(producer, _check_broker, max_retries=1, interval_start=0)(producer)
-            is_open = True
+            is_open, producer.check = True, check
             yield producer
     except Exception as error:
         # The app's own code can raise the same classes, for example when it takes a lock in Redis.

@@ -28,7 +28,7 @@ import json
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -59,7 +59,7 @@ from tocsin.model.status import Reason
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
-from tocsin_tasks.celery_tasks.app_directory import AppDirectory, OtherWorkerError
+from tocsin_tasks.celery_tasks.app_directory import AppDirectory, ForeignAppError, OtherWorkerError
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
 from tocsin_tasks.celery_tasks.missed_times import MissedTimes
@@ -145,13 +145,12 @@ class CeleryRunner(Runner):
         while True:
             try:
                 app, _ = await self._in_thread(self._loaded)
-                tasks = [name for name in app.tasks if not name.startswith("celery.")]
-                await asyncio.to_thread(self._directory.register, self._name_of(app), tasks)
+                tasks = await asyncio.to_thread(self._directory.register, self._name_of(app))
             except Exception as error:  # of the database, or of the app's modules
                 log.warning("celery_app_registration_failed error=%s", " ".join(str(error).split()))
                 await asyncio.sleep(_REGISTRATION_RETRY)
             else:
-                log.info("celery_app_registered app=%s tasks=%d", self._name_of(app), len(tasks))
+                log.info("celery_app_registered app=%s tasks=%d", self._name_of(app), tasks)
                 await asyncio.sleep(_REGISTRATION_INTERVAL)
 
     def _name_of(self, app: Celery) -> str:
@@ -267,13 +266,13 @@ class CeleryRunner(Runner):
             app.set_current()
             renew_connections()
             return Succeeded(output=step.first_messages(app))
-        except BrokerError:
+        except (BrokerError, OtherWorkerError):
             raise
         except Exception as error:
             raise _AppError from error
 
     def _publish_step(self, step: StoredStep, claimed: Claimed, secret: bytes) -> Outcome | None:
-        with open_producer(self._producers) as producer:
+        with self._open_producer(claimed) as producer:
             if not claimed.is_sent:
                 facts = {
                     "step": {"nonRetryable": step.non_retryable},
@@ -285,6 +284,9 @@ class CeleryRunner(Runner):
                 return None
         delay = timedelta(seconds=min(claimed.timeout, _QUEUE_CHECK_INTERVAL))
         return Resume(error="the task waits in its queue", delay=delay)
+
+    def _open_producer(self, claimed: Claimed) -> AbstractContextManager[Any]:
+        return open_producer(self._producers, partial(self._directory.check_message, claimed.namespace))
 
     def _own_app(self, app: Celery) -> str | None:
         return None if self._entries is None else self._name_of(app)
@@ -305,7 +307,7 @@ class CeleryRunner(Runner):
                 raise _MissedTimeError
             run_id, source = str(claimed.lease.key), entry or step
             task_id = (source and source.options.get("task_id")) or task_id_of(run_id, self._settings)
-            with open_producer(self._producers) as producer:
+            with self._open_producer(claimed) as producer:
                 # `retry`: what the broker may have is not written again before it answers.
                 common: dict[str, Any] = {
                     "task_id": task_id,
@@ -389,6 +391,7 @@ class CeleryRunner(Runner):
                     )
                     raise OtherWorkerError(self._import_error) from error
                 self._entries = BeatEntries(app) if self._team_app or self._settings.celery_app else None
+                self._directory.set_app(app, is_plain=self._entries is None)
                 self._producers = producer_pool(app, _THREADS)
                 self._app = app
             return self._app, self._entries
@@ -410,6 +413,8 @@ def task_id_of(run_id: str, settings: Settings) -> str:
 
 def _refused_by_app(claimed: Claimed, error: BaseException | None) -> Outcome:
     """Return a failure that is not retried: celery beat drops such a time as well, and locks rely on that."""
+    if isinstance(error, ForeignAppError):
+        return failed(Reason.BAD_TASK, str(error))
     if isinstance(error, EncodeError):
         log.error("task_not_sent job=%s error=%s: its arguments cannot be encoded", claimed.job_name, error)
         return failed(Reason.BAD_TASK, f"the arguments cannot be encoded: {error}")

@@ -63,7 +63,7 @@ class Dispatcher:
         """`runners` are by kind of task; see `tocsin_tasks.runners`."""
         self.runners = runners
         self._secrets, self._pools = worker.secrets, worker.settings.pool_names
-        self._release = worker.settings.release
+        self._release, self._teams = worker.settings.release, worker.settings.served_teams
         self._poison_run = worker.poison_run
 
     async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
@@ -104,7 +104,10 @@ class Dispatcher:
         runner = self.runners.get(kind)
         outcome: Outcome | None = None
         if attempt.stopped is None and not attempt.claimed.cancel_requested:
-            if runner is None:
+            if (team := attempt.claimed.namespace) not in self._teams:
+                error = f"a worker of the pool {attempt.claimed.pool} does not serve the team {team} (TOCSIN_TEAMS)"
+                outcome = passed_on(attempt.claimed, error)
+            elif runner is None:
                 message = f"this worker cannot execute tasks of the kind {kind!r:.40}"
                 outcome = failed(Reason.BAD_TASK, message)
             elif attempt.claimed.own_pool not in (None, *self._pools):

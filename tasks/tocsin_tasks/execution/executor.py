@@ -292,6 +292,7 @@ class Executor:
             slots=sum(group.attempts.slots for group in self._groups.values()),
             running=self._running(),
             down=self.hosts_down(),
+            teams=self._settings.served_teams.column,
             lease=lease,
         )
         now = clock.monotonic()

@@ -5,6 +5,8 @@ same name on another broker would be refused, and would consume nothing meanwhil
 
 Flower shows runs as tasks, so the commands `revoke` and `terminate` cancel runs. A worker that has the team's app
 answers only a `ping` with its name: otherwise the health check of that app would pass without any Celery worker.
+
+A command names no team, so a worker with TOCSIN_TEAMS accepts only those that inspect it.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from uuid import uuid4
 
 from celery.app.control import Control
 from celery.utils.functional import maybe_list
+from celery.worker.control import Panel
 from kombu.pidbox import Mailbox, Node
 
 from tocsin.config.queues import is_amqp
@@ -41,6 +44,9 @@ class _Node(Node):
         return super().handle_message(body, message)  # type: ignore[no-untyped-call]
 
     def handle(self, method: str, arguments: dict[str, Any] | None = None) -> Any:
+        is_inspection = method in Panel.meta and Panel.meta[method].type == "inspect"
+        if self.state.app.settings.served_teams.names and not is_inspection:
+            return {"error": "this worker has TOCSIN_TEAMS and accepts no commands: use the API of tocsin"}
         reply = super().handle(method, arguments)  # type: ignore[no-untyped-call]
         if method in ("revoke", "terminate") and arguments:
             task_ids = maybe_list(arguments.get("task_id")) or ()

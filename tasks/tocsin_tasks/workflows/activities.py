@@ -43,6 +43,7 @@ from tocsin.workflows.codec import each
 from tocsin.workflows.definitions import Activity
 from tocsin.workflows.errors import (
     CodecError,
+    NewerRulesError,
     OutsideError,
     describe,
     is_own_file,
@@ -245,10 +246,10 @@ class ActivityRunner(Runner):
         call: Future[None],
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
-        chapter_rules.set(rules_of_activity(attempt.claimed.task["activity"]))
         try:
+            chapter_rules.set(rules_of_activity(attempt.claimed.task["activity"]))
             task = await self._with_codec(each, attempt.claimed.task["activity"], self.values.open)
-        except CodecError as error:
+        except (CodecError, NewerRulesError) as error:
             return passed_on(attempt.claimed, str(error))
         heartbeats.begin(task.get("details"))
         if "details" in task:

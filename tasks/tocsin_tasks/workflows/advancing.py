@@ -14,6 +14,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
 from tocsin.workflows.codec import Values
+from tocsin.workflows.errors import OutsideError
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import MAX_EVENTS, MESSAGES, Event, Kind
 from tocsin.workflows.next_attempt import TOO_LATE
@@ -42,7 +43,7 @@ class Advancer:
     def __init__(self, reader: Reader, workflow: Execution, group: SlotGroup, placement: Placement) -> None:
         self._reader, self._code, self._attempt = reader, reader.code, reader.attempt
         self._workflow, self._group, self._placement = workflow, group, placement
-        workflow.is_superseded = placement.successor is not None
+        workflow.find_successor = placement.successor if placement.own else None
         self._activities = LocalActivities(self._attempt, group)
         claimed = self._attempt.claimed
         self._draft = Draft(workflow.events, workflow.wakes_at)
@@ -70,7 +71,7 @@ class Advancer:
     async def _leave(self) -> WorkflowTask:
         """Store the end of the chapter, and wake the workflow on the current release."""
         await self._write(())
-        await self._reader.journal.assign(self._attempt.claimed.lease, self._placement.successor)
+        await self._reader.journal.assign(self._attempt.claimed.lease, self._workflow.successor)
         return WorkflowTask(
             history=self._workflow.events,
             events=(),
@@ -92,6 +93,8 @@ class Advancer:
         remaining = [*unrecorded(inputs, events), *workflow.due(clock.now())]
         events += await self._code.call(workflow, workflow.answer, remaining)
         crash_points.point("step-answered")
+        if workflow.arguments_error:
+            self._pass_on_if_possible(workflow.arguments_error)
         # A query must not see an end that a message undoes.
         is_undone = workflow.ended and any(
             event.kind in MESSAGES and not event.precedes for event in unrecorded(inputs, events)
@@ -116,6 +119,12 @@ class Advancer:
             may_be_local=lambda seq: in_time and not workflow.ended and workflow.awaits(seq),
             lost={*lost, *(event.seq for event in begun)},
         )
+
+    def _pass_on_if_possible(self, error: str) -> None:
+        """Raise OutsideError if a validator has refused arguments that another release may take."""
+        placement = self._placement
+        if placement.own and placement.is_open and (self._workflow.was_handed_over or placement.fallback()):
+            raise OutsideError(f"release {placement.own.name} refuses the arguments: {error}")
 
     async def _repair(self, repair: Event, inbox: Sequence[Event]) -> list[Event]:
         script, workflow = repair.data, self._workflow

@@ -1,16 +1,19 @@
 """Decide which release executes a workflow. Without TOCSIN_RELEASE nothing is read, assigned or passed on.
 
-A workflow without a release goes to the current one, whose worker pins it before it stores an event. A history that
-does not fit there, as after a repair, is offered to the other releases in turn.
+A workflow without a release goes to the first of its candidates (`tocsin.model.release`), whose worker pins it before
+it stores an event. A history or arguments that do not fit there are offered to the other candidates in turn.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
+from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from functools import lru_cache
 from math import inf
 
+import psycopg
 from msgspec.structs import replace
 
 from tocsin import clock
@@ -19,59 +22,144 @@ from tocsin.config.settings import Settings
 from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.celery_task import is_step_of_canvas
-from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Releases
+from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Release, Releases, Values, Work
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.cluster import releases
+from tocsin.store.shards import connect
 from tocsin.store.shards.async_connections import Connection
 from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
+from tocsin.workflows.parameter_forms import parameters_of
 from tocsin.workflows.sources import local_sources
 
+logger = logging.getLogger(__name__)
 REGISTER_SECONDS = 60.0
 OUTAGE_SECONDS = 15.0  # between two reads while the first shard is unavailable
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Placement:
-    """Releases that matter to one workflow task; all None for a workflow that this worker does not pin."""
+class OtherReleaseError(Exception):
+    """Workflow that another release must execute."""
 
-    own: str | None = None
-    successor: str | None = None  # the current release, if it is another one
-    fallback: str | None = None  # gets the workflow if its history does not fit
-    pools: frozenset[str] = frozenset()  # in which the application has workers with a release
-    has_celery_app: bool = False  # otherwise the Celery app of a step may have no worker of its own
+    def __init__(self, release: str) -> None:
+        super().__init__(f"it belongs to the release {release}")
+        self.release = release
+
+
+class Placement:
+    """Decisions about releases in one workflow task. `own` is None for a workflow that this worker does not pin."""
+
+    def __init__(self, claimed: Claimed, registered: Releases, settings: Settings) -> None:
+        self._claimed, self._releases, self._has_celery_app = claimed, registered, bool(settings.celery_app)
+        task = claimed.task[WORKFLOW]
+        self._is_query = task["name"] == QUERY_ENDED
+        self._work = Work(
+            task["args"][1] if self._is_query else task["name"], claimed.pool, claimed.namespace
+        )
+        self._values: Values | None = None  # of the chapter, once it is read
+        own = registered.get(settings.release)
+        self.own = own if own and (claimed.release or registered.having(self._work)) else None
+        self.is_open = (
+            self.own is not None and not claimed.is_pinned
+        )  # another release may still get the workflow
+
+    def admit(self, first_event: Values) -> None:
+        """Raise OtherReleaseError unless this release is the one to try the chapter of this first event."""
+        if not self.is_open:
+            return
+        self._work = self._work._replace(function=first_event.get("name") or self._work.function)
+        self._values = first_event
+        best = next(self._candidates(), self.own)
+        if best is None or best is self.own or (self._claimed.release and self.own in self._candidates()):
+            return
+        if self.own and self._releases.is_current(self.own) and self.own.has(self._work):
+            _log_refusal(
+                self._work.function, self.own.name, self.own.misfit(self._work.function, first_event)
+            )
+        raise OtherReleaseError(best.name)
+
+    def fallback(self) -> str | None:
+        """Return the next release with workers, for a workflow that does not fit this one."""
+        if not self.is_open:
+            return None
+        candidates = list(self._candidates())
+        if self.own not in (candidates if self._claimed.release else candidates[:1]):
+            return None
+        return next(
+            (other.name for other in candidates[candidates.index(self.own) + 1 :] if other.workers), None
+        )
+
+    def successor(self, values: Values) -> str | None:
+        """Return the release that executes the next chapter, if that is another one; any thread."""
+        own, function = self.own, self._work.function
+        current = next(iter(self._releases.having(self._work)), own)
+        if own is None or current is None or current is own:
+            return None
+        if not (current.workers or self._releases.is_current(current)):
+            return None
+        # Arguments that its own parameters do not describe either are no reason to stay.
+        problem = None if own.misfit(function, values) else current.misfit(function, values)
+        if function in own.parameters and function in current.parameters:
+            problem = problem or current.parameters[function].moved(own.parameters[function], values)
+        if problem:
+            _log_refusal(function, current.name, problem)
+            return None
+        return current.name
 
     def inherited_by(self, child: ChildRun) -> ChildRun:
         """Return a run with the release of its workflow, if that has its code, or with that of its Celery app."""
         ((kind, task),) = child.definition["task"].items()
         if is_step_of_canvas(child.definition["task"]):
-            release = app_release((self.has_celery_app and task["app"]) or "")
+            # Without an app in this worker, the app of the step may have no worker of its own.
+            release = app_release((self._has_celery_app and task["app"]) or "")
             return replace(child, definition=child.definition | {"release": release})
         has_code = (kind == ACTIVITY and task["name"] in definitions.activities) or (
             kind == WORKFLOW and _is_own(task["name"])
         )
-        if self.own is None or not has_code or child.definition.get("pool") not in (None, *self.pools):
+        if (
+            self.own is None
+            or not has_code
+            or not self._has_release_in(self.own, child.definition.get("pool"))
+        ):
             return child
-        return replace(child, definition=child.definition | {"release": self.own})
+        return replace(child, definition=child.definition | {"release": self.own.name})
+
+    def _has_release_in(self, own: Release, pool: str | None) -> bool:
+        """Return whether the application has workers with a release in a pool; None is that of the workflow."""
+        return pool is None or any(pool in release.pools for release in self._releases.related(own))
+
+    def _candidates(self) -> Iterator[Release]:
+        # A query does not wait for a release without workers.
+        candidates = self._releases.candidates(self._work, self._values)
+        return (release for release in candidates if release.workers or not self._is_query)
+
+
+@lru_cache(maxsize=1000)  # logs each refusal once
+def _log_refusal(function: str, release: str, problem: str | None) -> None:
+    logger.warning(
+        "arguments_refused workflow=%s release=%s: %s; such workflows stay on their release",
+        function,
+        release,
+        problem,
+    )
 
 
 class ReleaseDirectory:
     """Registration of this worker's release, and its view of all releases."""
 
     def __init__(self, settings: Settings) -> None:
-        self._name, self._pools = settings.release, settings.pool_names
+        self._settings = settings
         shard = settings.shards.shards[0]
         self._connection = ShardConnection(shard.dsn, shard.name)
-        self._sources: list[str] = []  # read once, since a deployment may replace the files
-        self._unpinned = Placement(has_celery_app=bool(settings.celery_app))
+        # Read once, since a deployment may replace the files.
+        self._registration = registration_of(settings) if settings.release else None
         self._lock = asyncio.Lock()
         self._releases = Releases()
         self._valid_until = self._registered_until = -inf
 
     async def register_forever(self) -> None:
-        """Keep the release registered, also while the worker is idle."""
+        """Keep the release registered, also while the worker is idle. Raises InvalidError if its name is in use."""
         try:
             while True:
                 with suppress(ShardUnavailableError):
@@ -82,21 +170,9 @@ class ReleaseDirectory:
 
     async def placement(self, claimed: Claimed) -> Placement:
         """Return the releases for a claimed workflow. Raises ShardUnavailableError if they were never read."""
-        if not self._name:
-            return self._unpinned
-        await self._refresh()
-        task = claimed.task[WORKFLOW]
-        function = task["args"][1] if task["name"] == QUERY_ENDED else task["name"]
-        own, candidates = self._releases.get(self._name), self._releases.having(function, claimed.pool)
-        if own is None or not (candidates or claimed.release):
-            return self._unpinned
-        return Placement(
-            has_celery_app=self._unpinned.has_celery_app,
-            own=own.name,
-            successor=candidates[0].name if candidates and candidates[0] is not own else None,
-            fallback=self._releases.fallback(own.name, function, claimed.pool),
-            pools=frozenset(pool for release in self._releases.related(own) for pool in release.pools),
-        )
+        if self._registration:
+            await self._refresh()
+        return Placement(claimed, self._releases, self._settings)
 
     async def _refresh(self) -> None:
         async with self._lock:
@@ -114,15 +190,35 @@ class ReleaseDirectory:
                 self._valid_until = clock.monotonic() + OUTAGE_SECONDS
 
     async def _read(self, conn: Connection) -> Releases:
-        registered = await releases.read_async(conn)
-        if registered.get(self._name) and clock.monotonic() < self._registered_until:
+        registered = await releases.read_async(conn, self._releases)
+        if registered.get(self._settings.release) and clock.monotonic() < self._registered_until:
             return registered
-        self._sources = self._sources or local_sources()
-        await releases.register(
-            conn, self._name, self._pools, [*filter(_is_own, definitions.workflows)], self._sources
-        )
+        assert self._registration is not None
+        await asyncio.to_thread(register, self._settings, self._registration)
         self._registered_until = clock.monotonic() + REGISTER_SECONDS
-        return await releases.read_async(conn)
+        return await releases.read_async(conn, registered)
+
+
+def registration_of(settings: Settings) -> releases.Registration:
+    """Return the part of its release that this process has imported."""
+    workflows = {
+        name: parameters_of(workflow.function)
+        for name, workflow in definitions.workflows.items()
+        if _is_own(name)
+    }
+    return releases.Registration(
+        settings.release, settings.pool_names, settings.served_teams, workflows, local_sources()
+    )
+
+
+def register(settings: Settings, registration: releases.Registration) -> None:
+    """Register a worker's release. Raises InvalidError if its name is in use, ShardUnavailableError."""
+    shard = settings.shards.shards[0]
+    try:
+        with connect(shard.url) as conn:
+            releases.register(conn, registration)
+    except psycopg.Error as error:
+        raise ShardUnavailableError(f"shard {shard.name} cannot be reached: {error}") from error
 
 
 def _is_own(function: str) -> bool:

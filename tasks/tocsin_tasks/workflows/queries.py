@@ -14,6 +14,7 @@ from tocsin.workflows.codec import each
 from tocsin.workflows.errors import DeterminismError, describe
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event
+from tocsin_tasks.workflows.pinning import Placement
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.side_thread import BlockedError
 
@@ -42,16 +43,19 @@ async def _reply(reader: Reader, workflow: Execution, query: dict[str, Any]) -> 
         return {"error": describe(error)}
 
 
-async def answer_ended(reader: Reader, *, has_fallback: bool) -> None:
+async def answer_ended(reader: Reader, placement: Placement) -> None:
     """Answer the pending queries to the workflow that the attempt names, which has ended.
 
-    Raises OutsideError if this worker does not have the workflow's code, ShardUnavailableError; and with
-    `has_fallback` DeterminismError, so that another release answers.
+    Raises OutsideError if this worker does not have the workflow's code, ShardUnavailableError; and
+    OtherReleaseError or DeterminismError, so that another release answers.
     """
     run, function = reader.attempt.claimed.task["workflow"]["args"]
     key = parse_run_id(run)
     assert key is not None
-    await answer_from_history(reader, key, function, await reader.read(key), has_fallback=has_fallback)
+    page = await reader.read(key)
+    if page.queries and page.history:
+        placement.admit(page.history[0].data)
+    await answer_from_history(reader, key, function, page, has_fallback=placement.fallback() is not None)
 
 
 async def answer_from_history(

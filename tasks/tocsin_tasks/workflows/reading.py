@@ -17,6 +17,7 @@ from tocsin.workflows import repair
 from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import CodecError
 from tocsin.workflows.history import MESSAGES, Event, Kind
+from tocsin.workflows.rules import rules_of_chapter
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
@@ -82,8 +83,14 @@ class Reader:
 
 
 def open_page(page: HistoryPage, values: Values) -> None:
-    """Decode the values of a page; its inbox ends before a message that must wait. Raises CodecError."""
+    """Decode the values of a page; its inbox ends before a message that must wait. Raises CodecError.
+
+    Raises NewerRulesError for a chapter that this worker must leave alone, also if it would not replay that chapter.
+    """
     page.history = [values.opened(event) for event in page.history]
+    for event in page.history:
+        if event.kind in (Kind.STARTED, Kind.CONTINUED):
+            rules_of_chapter(event.data)
     stored, page.inbox = page.inbox, []
     try:
         for event in stored:

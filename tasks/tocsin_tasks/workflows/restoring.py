@@ -24,6 +24,7 @@ from tocsin_tasks.workflows.limits import (
     until_retry,
     with_deadline,
 )
+from tocsin_tasks.workflows.pinning import Placement
 from tocsin_tasks.workflows.queries import answer_from_history
 from tocsin_tasks.workflows.reading import Reader
 
@@ -48,9 +49,9 @@ class NewInput:
 class Restorer:
     """Restorer of one workflow. `workflow` is the execution so far, which the caller must discard after an error."""
 
-    def __init__(self, reader: Reader, cached: Execution | None) -> None:
+    def __init__(self, reader: Reader, cached: Execution | None, placement: Placement) -> None:
         self._reader, self._code, self._claimed = reader, reader.code, reader.attempt.claimed
-        self._key = reader.attempt.key
+        self._key, self._placement = reader.attempt.key, placement
         self.workflow = cached
 
     async def restore(self) -> tuple[Execution, NewInput]:
@@ -66,7 +67,7 @@ class Restorer:
                 WorkflowDecided(workflow_task=WorkflowTask(history=0, events=(), wake_at=clock.now()))
             )
         if cached is not None:
-            if await self._catch_up(cached, page):
+            if not self._placement.is_open and await self._catch_up(cached, page):
                 return cached, await self._new_input(cached, page, page.history[1:])
             page = await self._reader.read(self._key)
         if page.inbox and page.inbox[0].kind is Kind.REPAIR:
@@ -83,6 +84,8 @@ class Restorer:
     def _new(self, events: int, first: Event, *, needs_code: bool = True) -> Execution:
         """Return a workflow whose code has not run. The history has its original name; the job may have changed."""
         name = first.data.get("name") or self._claimed.task["workflow"]["name"]
+        if needs_code:
+            self._placement.admit(first.data)
         if needs_code or name in definitions.workflows:
             definition = definitions.find(definitions.workflows, name)
         else:

@@ -43,7 +43,7 @@ from tocsin_tasks.workflows.advancing import Advancer, LeaseLostError
 from tocsin_tasks.workflows.cache import WorkflowCache
 from tocsin_tasks.workflows.caller_trace import workflow_spans
 from tocsin_tasks.workflows.journal import Journal
-from tocsin_tasks.workflows.pinning import Placement, ReleaseDirectory
+from tocsin_tasks.workflows.pinning import OtherReleaseError, Placement, ReleaseDirectory
 from tocsin_tasks.workflows.queries import answer_ended
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.restoring import PostponedError, Restorer
@@ -111,30 +111,28 @@ class WorkflowRunner(Runner):
         if claimed.task["workflow"]["name"] == LINK:
             return await link_runner.run(reader, self._shards)
         placement = await self._releases.placement(claimed)
-        if claimed.release is None and placement.successor:
-            await reader.journal.assign(claimed.lease, placement.successor)
-            return Resume(
-                delay=timedelta(0), begun=False, error=f"it belongs to the release {placement.successor}"
-            )
         try:
             if claimed.task["workflow"]["name"] != QUERY_ENDED:
                 return await self._continue(reader, placement)
-            await answer_ended(reader, has_fallback=placement.fallback is not None)
+            await answer_ended(reader, placement)
+        except OtherReleaseError as error:
+            await reader.journal.assign(claimed.lease, error.release)
+            return Resume(delay=timedelta(0), begun=False, error=str(error))
         except (OutsideError, DeterminismError):
-            if placement.own and not claimed.is_pinned:
-                await reader.journal.assign(claimed.lease, placement.fallback)
+            if placement.is_open:
+                await reader.journal.assign(claimed.lease, placement.fallback())
             raise
         return Succeeded()
 
     async def _continue(self, reader: Reader, placement: Placement) -> Outcome:
         key = reader.attempt.key
-        restorer = Restorer(reader, self._cache.take(key))
+        restorer = Restorer(reader, self._cache.take(key), placement)
         try:
             workflow, new_input = await restorer.restore()
             new_input.inputs = await reader.with_late_messages(new_input.inputs)
             crash_points.point("step-replayed")
-            if placement.own and not reader.attempt.claimed.is_pinned:
-                await reader.journal.assign(reader.attempt.claimed.lease, placement.own, is_pinned=True)
+            if placement.own and placement.is_open:
+                await reader.journal.assign(reader.attempt.claimed.lease, placement.own.name, is_pinned=True)
             workflow_task = await Advancer(reader, workflow, self._activities, placement).advance(new_input)
         except BaseException:
             if restorer.workflow is not None:

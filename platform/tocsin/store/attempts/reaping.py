@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any
 from uuid import UUID
 
 from psycopg import Connection
 
 from tocsin.clock import to_micros
+from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.ids import RunKey, partition_of
 from tocsin.store.attempts import sql
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
@@ -105,16 +107,30 @@ def recently_queued(
     return [queued_run(row) for row in rows]
 
 
-def republish(conn: Connection, owned: Owned, keys: Sequence[RunKey], *, older_than: float) -> ReapResult:
-    """Return those of these runs for publishing that are still unclaimed. They must be one of their `groups`."""
+def republish(
+    conn: Connection,
+    owned: Owned,
+    keys: Sequence[RunKey],
+    *,
+    older_than: float,
+    served: Sequence[str] | None = None,
+) -> ReapResult:
+    """Return those of these runs for publishing that are still unclaimed. They must be one of their `groups`.
+
+    A run outside the `served` queues only waits for its next turn: each message would be a further copy.
+    """
     result = ReapResult()
     with fenced(conn, _epochs(owned, keys), result) as args:
         if args is not None:
             arguments = key_arguments([key for key in keys if key.partition in args["partitions"]])
             arguments |= {"now": args["now"], "age": timedelta(seconds=older_than)}
             rows = named_rows(conn, Days.of_keys(keys).bind(queueing.REPUBLISH), arguments)
-            result.runs = [queued_run(row) for row in rows]
+            result.runs = [queued_run(row) for row in rows if served is None or _queue_of(row) in served]
     return result
+
+
+def _queue_of(run: Any) -> str:
+    return f"{run.task_kind if run.task_kind in OWN_QUEUES else ''}/{run.tier}/{run.pool}"
 
 
 def release_stuck(conn: Connection, owned: Owned) -> int:

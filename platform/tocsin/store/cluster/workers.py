@@ -15,9 +15,10 @@ from tocsin.store.shards.async_connections import (
 
 # Index: workers_pkey; the first shard only.
 REGISTER = """
-INSERT INTO workers (worker_id, tiers, queues, version, features, slots, running, hosts_down, release, expires_at)
+INSERT INTO workers (worker_id, tiers, queues, version, features, slots, running, hosts_down, release, teams,
+                     expires_at)
 VALUES (%(worker)s, %(tiers)s, %(queues)s, %(version)s, %(features)s, %(slots)s, %(running)s, %(down)s,
-        %(release)s, clock_timestamp() + %(lease)s)
+        %(release)s, %(teams)s, clock_timestamp() + %(lease)s)
 ON CONFLICT (worker_id) DO UPDATE
 SET queues = excluded.queues, running = excluded.running, release = excluded.release,
     hosts_down = excluded.hosts_down, expires_at = excluded.expires_at
@@ -35,6 +36,7 @@ async def register(
     slots: int,
     running: int,
     down: Sequence[str] = (),
+    teams: Sequence[str] | None = None,
     lease: timedelta,
 ) -> tuple[Duty, int]:
     """Upsert the worker's registration, valid for `lease`.
@@ -48,7 +50,7 @@ async def register(
         "down": list(down),
         "release": max((release_of(queue) for queue in queues if own_kind(queue)), default="") or None,
     }
-    row |= {"version": __version__, "features": features.names()}
+    row |= {"version": __version__, "features": features.names(), "teams": teams}
     ((duty, workers),) = await (await conn.execute(REGISTER, row)).fetchall()
     return Duty(duty), workers
 

@@ -18,8 +18,8 @@ _JOBS = 10_000  # number of newest jobs that are checked for the queues they use
 
 # Index: jobs_newest.
 _USED = """
-SELECT DISTINCT tier, pool, task_kind FROM (
-    SELECT tier, pool, task_kind FROM jobs WHERE deleted_at IS NULL ORDER BY job_id DESC LIMIT %s
+SELECT DISTINCT namespace, tier, pool, task_kind FROM (
+    SELECT namespace, tier, pool, task_kind FROM jobs WHERE deleted_at IS NULL ORDER BY job_id DESC LIMIT %s
 ) newest
 """
 # Index: runs_queued, jobs_pkey. Cost: only the queued runs.
@@ -75,7 +75,12 @@ ALWAYS = frozenset(QueueGroup(tier.value) for tier in Tier)  # every cluster has
 
 def used(conn: psycopg.Connection[Any]) -> set[QueueGroup]:
     """Return the queues that the newest jobs of a shard use."""
-    return {_use(*row) for row in conn.execute(_USED, (_JOBS,))}
+    return {group for _, group in used_by_teams(conn)}
+
+
+def used_by_teams(conn: psycopg.Connection[Any]) -> set[tuple[str, QueueGroup]]:
+    """Return the same queues, each with the teams of its jobs."""
+    return {(team, _use(*row)) for team, *row in conn.execute(_USED, (_JOBS,))}
 
 
 def queued(conn: psycopg.Connection[Any]) -> dict[QueueGroup, QueuedRuns]:

@@ -368,6 +368,7 @@ workflow_jobs = Table(
     # Read by API processes of 0.4.0.
     Index("workflow_jobs_newest", "created_at", "job_id", postgresql_where=text("sort <> 'hidden'")),
     Index("workflow_jobs_age", "created_at", postgresql_where=text("sort <> 'job'")),
+    Index("workflow_jobs_declared", "job_id", postgresql_where=text("sort = 'job'")),
     comment="Which jobs are workflows",
 )
 
@@ -630,6 +631,7 @@ workers = Table(
     Column("version", Text),  # of tocsin; NULL: older
     Column("release", Text),  # of its workflows
     Column("features", ARRAY(Text)),  # that it can execute; NULL: older. See `store/cluster/features.py`
+    Column("teams", ARRAY(Text)),  # that it serves; see `model/served_teams.py`
     comment="Workers that were seen lately (first shard only)",
 )
 
@@ -641,6 +643,9 @@ celery_apps = Table(
     Column("pool", Text, primary_key=True),
     Column("tasks", ARRAY(Text), nullable=False),
     Column("seen_at", Instant, nullable=False),
+    Column("teams", ARRAY(Text)),  # of the process that has registered it last
+    Column("broker", Text),
+    Column("destinations", ARRAY(Text)),  # its queues, exchanges and routing keys
     comment="Celery apps that workers and beats have (first shard only)",
 )
 
@@ -654,6 +659,8 @@ releases = Table(
     Column("created_at", Instant, nullable=False, server_default=NOW),
     Column("activated_at", Instant),  # when it was last made current
     Column("seen_at", Instant, nullable=False, server_default=NOW),
+    Column("teams", ARRAY(Text)),  # of the worker that has registered it last
+    Column("parameters", JSONB),  # by function; see `model/parameters.py`
     comment="Releases of workflow code that workers have registered (first shard only)",
 )
 

@@ -11,10 +11,12 @@ from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
+from tocsin.model.release import Values
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.workflows import sql
-from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, WORKFLOWS
+from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, TASK, WORKFLOW_ID, WORKFLOWS
+from tocsin.store.workflows.release_needs import arguments_of
 from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.history import Event, Kind
 
@@ -25,13 +27,20 @@ _NEWEST = "ORDER BY created_at DESC, job_id DESC, scheduled_at DESC LIMIT %(limi
 # Index: runs_workflows and old_live_runs_workflows, read in their order for each state; jobs_pkey.
 _PAGE = f"""
 SELECT w.* FROM unnest(ARRAY['live', 'troubled']) AS s (state), LATERAL (
-    SELECT r.job_id, r.scheduled_at, r.created_at, coalesce(r.own #>> '{{task,workflow,workflowId}}', j.name),
-           {FUNCTION}, {POOL}, r.release
+    SELECT r.job_id, r.scheduled_at, r.created_at, {WORKFLOW_ID}, {FUNCTION}, {POOL}, r.release
     FROM {_OF_TEAM} AND {STATE} = s.state
       AND (r.created_at, r.job_id, r.scheduled_at)
           < (coalesce(%(created_at)s::timestamptz, 'infinity'), %(job)s::uuid, %(at)s::timestamptz)
     {_NEWEST}
 ) w {_NEWEST}
+"""
+# Index: runs_pkey, jobs_pkey.
+_TASKS = f"""
+SELECT k.n, {TASK}, r.task_patches
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
+JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partition_id, job_id)
+WHERE ON_DAYS(r.scheduled_at)
 """
 _COUNT = f"SELECT count(*) FROM {_OF_TEAM} AND {STATE} IN ('live', 'troubled')"
 
@@ -48,6 +57,7 @@ class LiveHistory:
     release: str | None
     events: list[tuple[int, Event]] = field(default_factory=list)
     has_more: bool = False
+    arguments: Values | None = None  # of a workflow without events
 
 
 def count(conn: Connection[Any], namespace: str, held: list[int] | None) -> int:
@@ -82,4 +92,13 @@ def page(
     for workflow, number, kind, at, data, has_more in events:
         workflow.events.append((number, Event(kind=Kind(kind), at=at, data=from_text(data))))
         workflow.has_more = has_more
+
+    def read_tasks(group: Sequence[LiveHistory]) -> list[tuple[Any, ...]]:
+        keys = [workflow.key for workflow in group]
+        tasks = conn.execute(Days.of_keys(keys).bind(_TASKS).encode(), key_arguments(keys))
+        return [(group[n - 1], *fields) for n, *fields in tasks]
+
+    unbegun = [workflow for workflow in workflows if not workflow.events]
+    for workflow, task, patches in read_in_groups(conn, unbegun, lambda workflow: workflow.key, read_tasks):
+        workflow.arguments = arguments_of(task, patches)
     return workflows

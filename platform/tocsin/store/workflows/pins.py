@@ -1,4 +1,4 @@
-"""The releases of live workflows: assign, count and change them.
+"""The releases of live workflows: assign and change them.
 
 `runs.release` routes a run. A workflow is pinned when a worker of that release has found that its code fits.
 """
@@ -14,34 +14,25 @@ from psycopg import AsyncConnection, Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.model.release import BUILT_IN, Release, Releases
+from tocsin.model.release import BUILT_IN, Release
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.connections import named_rows
-from tocsin.store.shards.day_ranges import Days, groups, scan
+from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.transitions import details, workflows
 
 _KEYS = "%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]"
 _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
-_EVENTS = f"workflow_events x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)"
+EVENTS = f"workflow_events x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)"
 FUNCTION = "coalesce(r.own, j.definition) #>> '{task,workflow,name}'"
+TASK = "coalesce(r.own, j.definition) -> 'task'"
+WORKFLOW_ID = "coalesce(r.own #>> '{task,workflow,workflowId}', j.name)"
 POOL = "coalesce(r.own ->> 'pool', j.pool)"
 STATE = "workflow_state(r.task_kind, r.status, r.reason, r.attempt, r.own)"
 # Selects the teams' own live workflows `r` with their jobs `j`.
 WORKFLOWS = f"""live_runs r JOIN jobs j USING (partition_id, job_id)
     WHERE r.task_kind = 'workflow' AND starts_with({FUNCTION}, '{BUILT_IN}') IS NOT TRUE"""
 
-# Index: runs_workflows. Cost: all live workflows. OFFSET 0 prevents a walk through all runs in the order of time.
-_OLDEST = f"""
-SELECT min(scheduled_at) FROM (SELECT scheduled_at FROM live_runs r WHERE {STATE} IN ('live', 'troubled') OFFSET 0) r
-"""
-# Index: runs_workflows, old_live_runs_times, jobs_pkey, workflow_events_pkey. Cost: the live workflows of these days.
-_COUNT = f"""
-SELECT r.release, {FUNCTION}, {POOL}, count(*), min(coalesce(r.own #>> '{{task,workflow,workflowId}}', j.name))
-FROM {WORKFLOWS} AND {STATE} IN ('live', 'troubled') AND ON_DAYS(r.scheduled_at)
-    AND (r.release IS NOT NULL OR EXISTS (SELECT FROM {_EVENTS} OFFSET 0))
-GROUP BY 1, 2, 3
-"""
 # A workflow that a worker has passed on counts as troubled.
 _IS_UNBEGUN = (
     f"{STATE} = 'troubled' AND r.own IS NULL AND r.release = ANY(%(releases)s) AND r.is_pinned IS NOT TRUE"
@@ -64,7 +55,7 @@ FOR NO KEY UPDATE OF r SKIP LOCKED
 """
 # Index: workflow_events_pkey. A statement of its own, so that its snapshot is newer than the locks.
 _LAST_EVENTS = f"""
-SELECT job_id, scheduled_at, coalesce((SELECT max(number) FROM {_EVENTS}), 0)
+SELECT job_id, scheduled_at, coalesce((SELECT max(number) FROM {EVENTS}), 0)
 FROM unnest({_KEYS}) AS r (partition_id, job_id, scheduled_at)
 """
 # Index: runs_pkey. Cost: the activities of these workflows. One in a pool without releases stays as it is.
@@ -87,15 +78,6 @@ class Assignment(NamedTuple):
     is_pinned: bool
 
 
-class Usage(NamedTuple):
-    """Live workflows of one function that need a release."""
-
-    release: str
-    function: str
-    workflows: int
-    example: str  # ID of one of them
-
-
 async def assign(conn: AsyncConnection[Any], assignments: Sequence[Assignment]) -> None:
     """Store the releases of workflows whose leases are still held."""
     for group in groups(assignments, lambda assignment: assignment.key):
@@ -104,23 +86,6 @@ async def assign(conn: AsyncConnection[Any], assignments: Sequence[Assignment]) 
         await conn.execute(
             Days.of_keys(keys).bind(details.ASSIGN_RELEASE).encode(), key_arguments(keys) | arguments
         )
-
-
-def usage(conn: Connection[Any], releases: Releases) -> list[Usage]:
-    """Count the live workflows of a shard by the release that they need."""
-    ((oldest,),) = conn.execute(_OLDEST.encode()).fetchall()
-    if oldest is None:
-        return []
-    totals: dict[tuple[str | None, str, str], tuple[int, str]] = {}
-    rows = scan(conn, lambda days: conn.execute(days.bind(_COUNT).encode()), low=oldest)
-    for release, function, pool, count, example in rows:
-        total, first = totals.get((release, function, pool), (0, example))
-        totals[release, function, pool] = total + count, min(first, example)
-    return [
-        Usage(name, function, count, example)
-        for (release, function, pool), (count, example) in totals.items()
-        if (name := release or releases.guardian(function, pool))
-    ]
 
 
 def unbegun_days(conn: Connection[Any], releases: Sequence[str]) -> list[Days]:
@@ -145,7 +110,10 @@ def move(
     """
     days = Days.with_children(checked)
     idle = named_rows(conn, days.bind(_LOCK_IDLE), key_arguments(list(checked)) | {"namespace": namespace})
-    if not (keys := [_key(row.job_id, row.scheduled_at) for row in idle if row.pool in release.pools]):
+    if (
+        not (keys := [_key(row.job_id, row.scheduled_at) for row in idle if row.pool in release.pools])
+        or namespace not in release.teams
+    ):
         return []
     last_events = conn.execute(days.bind(_LAST_EVENTS).encode(), key_arguments(keys))
     if moved := [key for job_id, at, number in last_events if checked[key := _key(job_id, at)] == number]:
