@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0063. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0065. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -72,10 +72,10 @@ CREATE INDEX jobs_once ON jobs (updated_at) WHERE (definition -> 'schedule') ? '
 CREATE INDEX jobs_search ON jobs USING gin (name gin_trgm_ops) WITH (gin_pending_list_limit='128') WHERE deleted_at IS NULL;
 -- For store/scheduled_times/due_jobs.py (_earliest_jobs); store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_spec ON jobs (spec_id) WHERE spec_id IS NOT NULL;
--- For store/access/usage.py (_COUNTS); store/jobs/listing.py (partial); store/jobs/search.py (_of_state,
--- _job_before_newest, whole_jobs); store/runs/hourly.py (_matching); store/runs/recent.py (_by_time, few_jobs);
--- store/scheduled_times/calendar.py (jobs_by_spec, _NEXT_BY_JOB); store/scheduled_times/due_jobs.py (_earliest_jobs);
--- celery_beat/django_state.py (_JOBS).
+-- For diagnosis/teams.py (_TEAMS_OF_JOBS); store/access/usage.py (_COUNTS); store/jobs/listing.py (partial);
+-- store/jobs/search.py (_of_state, _job_before_newest, whole_jobs); store/runs/hourly.py (_matching);
+-- store/runs/recent.py (_by_time, few_jobs); store/scheduled_times/calendar.py (jobs_by_spec, _NEXT_BY_JOB);
+-- store/scheduled_times/due_jobs.py (_earliest_jobs); celery_beat/django_state.py (_JOBS).
 CREATE INDEX jobs_team ON jobs (namespace, job_id) WHERE deleted_at IS NULL;
 CREATE TRIGGER record_event AFTER INSERT OR UPDATE OF paused, updated_at ON jobs FOR EACH ROW WHEN (new.paused AND new.extras ? 'notify') EXECUTE FUNCTION record_job_event('pause');
 CREATE TRIGGER workflow_edited AFTER UPDATE OF definition ON jobs FOR EACH ROW WHEN ((old.definition #>> '{task,workflow,name}'::text[]) <> (new.definition #>> '{task,workflow,name}'::text[])) EXECUTE FUNCTION workflow_edited();
@@ -179,7 +179,8 @@ CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) 
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
 -- store/concurrency/sql.py (_IS_STOPPING); store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED);
 -- store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py
--- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); celery_beat/django_state.py (_UNSENT).
+-- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/workflows/release_needs.py (_MOVED_ACTIVITIES);
+-- celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
 -- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
 -- (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py (earlier_runs);
@@ -207,7 +208,8 @@ CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARR
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
 -- For diagnosis/waiting_work.py (_TEAMS); store/workflows/listing.py (WorkflowFilter, _Search);
 -- store/workflows/listing_sql.py (of_state, stuck); store/workflows/live_histories.py (_PAGE);
--- store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
+-- store/workflows/pins.py (_UNBEGUN, _LOCK_UNBEGUN); store/workflows/release_needs.py (_OLDEST, _ASSIGNED);
+-- store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;
 ALTER TABLE runs ADD CONSTRAINT runs_status CHECK ( CASE WHEN finished_at IS NULL THEN status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']) ELSE status = ANY (ARRAY['succeeded', 'failed', 'cancelled', 'skipped']) END) NOT VALID;
@@ -263,7 +265,7 @@ CREATE INDEX old_live_runs_limited ON old_live_runs (partition_id, job_id) WHERE
 -- These serve the statements that read the view `live_runs`, like the indexes of `runs` with the same suffixes. For
 -- store/schema/live_runs.py (COLUMNS).
 CREATE INDEX old_live_runs_queued ON old_live_runs (partition_id, fired_at) WHERE status = 'queued';
--- For store/schema/live_runs.py (COLUMNS); store/workflows/pins.py (_COUNT).
+-- For store/schema/live_runs.py (COLUMNS); store/workflows/release_needs.py (_ASSIGNED).
 CREATE INDEX old_live_runs_times ON old_live_runs (scheduled_at, job_id);
 -- For store/schema/live_runs.py (COLUMNS); store/workflows/live_histories.py (_PAGE).
 CREATE INDEX old_live_runs_workflows ON old_live_runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
@@ -348,6 +350,8 @@ CREATE TABLE workflow_jobs (
 );
 -- For store/schema/old_rows.py (RULES).
 CREATE INDEX workflow_jobs_age ON workflow_jobs (created_at) WHERE sort <> 'job';
+-- For store/workflows/release_needs.py (_JOBS).
+CREATE INDEX workflow_jobs_declared ON workflow_jobs (job_id) WHERE sort = 'job';
 -- Read by API processes of 0.4.0.
 CREATE INDEX workflow_jobs_newest ON workflow_jobs (created_at, job_id) WHERE sort <> 'hidden';
 
@@ -603,6 +607,7 @@ CREATE TABLE workers (
     version text,  -- of tocsin; NULL: older
     features text[],  -- that it can execute; NULL: older. See `store/cluster/features.py`
     release text,  -- of its workflows
+    teams text[],  -- that it serves; see `model/served_teams.py`
     PRIMARY KEY (worker_id)
 );
 
@@ -613,6 +618,9 @@ CREATE TABLE celery_apps (
     pool text NOT NULL,
     tasks text[] NOT NULL,
     seen_at timestamptz NOT NULL,
+    teams text[],  -- of the process that has registered it last
+    broker text,
+    destinations text[],  -- its queues, exchanges and routing keys
     PRIMARY KEY (namespace, app, pool)
 );
 
@@ -625,6 +633,8 @@ CREATE TABLE releases (
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     activated_at timestamptz,  -- when it was last made current
     seen_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    teams text[],  -- of the worker that has registered it last
+    parameters jsonb,  -- by function; see `model/parameters.py`
     PRIMARY KEY (name)
 );
 

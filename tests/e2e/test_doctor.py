@@ -453,6 +453,22 @@ def queues_unserved(cluster: Cluster) -> Planted:
 
 
 @contextmanager
+def worker_of_teams(cluster: Cluster, teams: list[str] | None, seen: str) -> Planted:
+    """Register a worker with workflows, and create a job of the team `other` in its pool."""
+    job = cluster.platform.create("foreign", f"http://{NOWHERE}/", pool="billing", **CHEAP)
+    cluster.sql.execute("UPDATE jobs SET namespace = 'other' WHERE name = 'foreign'")
+    cluster.sql.execute(
+        "INSERT INTO workers (worker_id, tiers, slots, expires_at, queues, teams, version) VALUES ('w', '{default}', 1,"
+        " now() + interval '1 hour', '{tocsin.default.billing,tocsin.workflow.default.billing}', %s, %s)",
+        (teams, __version__),
+    )
+    yield {"TOCSIN_OIDC_ROLES": '{"billing-devs": "billing:editor"}'}, seen
+    cluster.sql.execute("UPDATE jobs SET namespace = 'default' WHERE name = 'foreign'")
+    cluster.sql.execute("DELETE FROM workers WHERE worker_id = 'w'")
+    cluster.platform.client.delete(f"/jobs/{job}").raise_for_status()
+
+
+@contextmanager
 def release_unserved(cluster: Cluster) -> Planted:
     cluster.sql.execute(
         "INSERT INTO releases (name, pools, functions, sources) SELECT unnest('{v1,v2}'::text[]), '{default}', '{pay}', '{}';"
@@ -579,6 +595,8 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     "queues_missing": lambda c: dead_queue(c, again=False),
     "queues_changed": lambda c: dead_queue(c, again=True),
     "queues_unserved": queues_unserved,
+    "code_shared": lambda c: worker_of_teams(c, None, "every team can execute the code of these workers: w"),
+    "team_unserved": lambda c: worker_of_teams(c, ["billing"], "serves the team other"),
     "release_unserved": release_unserved,
     "workers_lost": lambda c: changed(
         c,

@@ -33,7 +33,7 @@ SECTIONS = {
     "API": "console console_frames api_public_url api_drain body_limit namespace",
     "Nodes": ("coordinator zookeeper_auth zookeeper_next_auth node_lease zone recovery_rate republish_after"),
     "Workers": (
-        "pools worker_slots drain_timeout run_lease heartbeat_interval message_hold output_limit "
+        "pools teams worker_slots drain_timeout run_lease heartbeat_interval message_hold output_limit "
         "response_limit http_per_host"
     ),
     "Containers": "docker_url docker_slots docker_clean",

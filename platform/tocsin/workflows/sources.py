@@ -15,7 +15,8 @@ def local_sources() -> list[str]:
     """Return the digests of this process, without modules whose source is unavailable."""
     modules = {
         getattr(definition.function, "__module__", "")
-        for name, definition in (*definitions.workflows.items(), *definitions.activities.items())
+        for registry in (definitions.workflows, definitions.activities)
+        for name, definition in registry.items()
         if not name.startswith(BUILT_IN)
     }
     sources = []

@@ -85,7 +85,7 @@ class AppDirectory:
     def check_message(self, team: str, options: Mapping[str, Any]) -> None:
         """Raise ForeignAppError for the arguments of kombu's `publish`, or OtherWorkerError if that is unknown."""
         names = destinations.of_message(options) - self._destinations
-        tasks = {(options.get("headers") or {}).get("task")} - self._tasks - {None}
+        tasks = {str((options.get("headers") or {}).get("task", ""))} - self._tasks - {""}
         if not names and not tasks:
             return
         if (registered := self._registered()) is None:

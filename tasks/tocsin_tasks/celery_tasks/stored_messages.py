@@ -17,6 +17,7 @@ from tocsin.config import topology
 from tocsin.model.duration import Document
 from tocsin.store.runs.output import Output
 from tocsin.workflows import celery_values
+from tocsin_tasks.celery_tasks import destinations
 from tocsin_tasks.celery_tasks.recording import payload_bytes, record
 
 # Headers that belong to one task, and that the hook's own tasks do not take over.
@@ -59,12 +60,10 @@ class StoredStep(Document):
     def publish(self, producer: Producer, own_headers: dict[str, Any]) -> None:
         """Send the message with tocsin's headers. Raises ValueError for a destination that is not a task's."""
         options = load_json(self.envelope)  # type: ignore[no-untyped-call]
-        exchange, routing_key = options["exchange"] or "", options["routing_key"] or ""
-        if exchange.endswith(".pidbox") or any(
-            name.startswith("tocsin.") for name in (exchange, routing_key)
-        ):
-            raise ValueError(f"{exchange or routing_key} is not a queue or an exchange of the app's tasks")
         options["declare"] = topology.entities(options["declare"])
+        for name in destinations.of_message(options):
+            if name.startswith("tocsin.") or name.endswith(".pidbox"):
+                raise ValueError(f"{name} is not a queue or an exchange of the app's tasks")
         options["headers"] |= own_headers
         if self.expires_sec is not None:
             options["headers"]["expires"] = (clock.now() + timedelta(seconds=self.expires_sec)).isoformat()

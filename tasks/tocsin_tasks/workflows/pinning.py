@@ -66,14 +66,14 @@ class Placement:
 
     def admit(self, first_event: Values) -> None:
         """Raise OtherReleaseError unless this release is the one to try the chapter of this first event."""
-        if not self.is_open:
+        if self.own is None or not self.is_open:
             return
         self._work = self._work._replace(function=first_event.get("name") or self._work.function)
         self._values = first_event
         best = next(self._candidates(), self.own)
-        if best is None or best is self.own or (self._claimed.release and self.own in self._candidates()):
+        if best is self.own or (self._claimed.release and self.own in self._candidates()):
             return
-        if self.own and self._releases.is_current(self.own) and self.own.has(self._work):
+        if self._releases.is_current(self.own) and self.own.has(self._work):
             _log_refusal(
                 self._work.function, self.own.name, self.own.misfit(self._work.function, first_event)
             )

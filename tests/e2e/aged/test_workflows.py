@@ -17,7 +17,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run
 from tocsin.model.release import Release, Releases
 from tocsin.store.schema import days, live_runs
-from tocsin.store.workflows import pins, streams
+from tocsin.store.workflows import pins, release_needs, streams
 
 pytestmark = pytest.mark.slow
 AGES = range(5, 395, 6)  # more days than a transaction may lock
@@ -152,7 +152,9 @@ def test_live_workflows_of_many_days(past: Past, api: Api) -> None:
 
     guardian = _release("v0")
     with api.db.transaction():
-        usage = {item.release: item.workflows for item in pins.usage(api.db, Releases([guardian]))}
+        usage = {
+            need.release: need.total for need in release_needs.of_shard(api.db, Releases([guardian]), [])
+        }
     assert usage == {"v1": 33, "v0": 32}
 
 

@@ -17,6 +17,7 @@ from tests.support.workflows import Incidents
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import services
 from tocsin.diagnosis.examination import examine
+from tocsin.workflows.rules import CURRENT_RULES
 
 
 class Deployments(Incidents):
@@ -226,3 +227,21 @@ def test_move_with_the_code_of_another_release_is_refused(releases: Deployments,
         "release", "check", "-m", "workflows.released", *options, CODE="1", PYTHONPATH=str(tmp_path)
     )
     assert (exit_code, "has other code in workflows.released" in errors) == (2, True), errors
+
+
+@pytest.mark.slow
+def test_worker_leaves_a_history_of_later_rules_alone(releases: Deployments) -> None:
+    worker = releases.worker(TOCSIN_WORKFLOWS="workflows.released", CODE="1")
+    run, set_rules = (
+        releases.asleep("order", "later"),
+        "UPDATE workflow_events SET data = jsonb_set(data, '{rules}', %s) WHERE number = 1",
+    )
+    worker.kill()
+    releases.platform.database.execute(set_rules, (str(CURRENT_RULES.number + 1),))
+    events = releases.count("true", "workflow_events")
+    releases.worker(TOCSIN_WORKFLOWS="workflows.released", CODE="1")
+    releases.post("/later/signal", name="proceed")
+    releases.platform.wait(lambda: "a later version of tocsin" in (releases.platform.run(run)["error"] or ""))
+    assert releases.count("true", "workflow_events") == events
+    releases.platform.database.execute(set_rules, (str(CURRENT_RULES.number),))
+    assert releases.outcome(run) == "1"

@@ -131,6 +131,17 @@ def test_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
     assert sweep(bench.conn, bench.owned, older_than=300).runs == []
 
 
+def test_queue_without_workers_gets_no_further_copies(bench: Bench) -> None:
+    running(bench, bench.job(), lease=60)
+    bench.conn.execute(f"{set_status('queued')}, task_kind = 'workflow', release = 'shop-1'")
+    keys = reaping.unclaimed(bench.conn, bench.owned, older_than=-3600)
+    counts = [
+        len(reaping.republish(bench.conn, bench.owned, keys, older_than=-3600, served=[queue]).runs)
+        for queue in ("workflow/default/default", "workflow/default/default@shop-1")
+    ]
+    assert counts == [0, 1]
+
+
 def test_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_url: str) -> None:
     """The update repeats the condition: a lease renewed, or taken anew, after the look is left alone."""
     job = bench.job()

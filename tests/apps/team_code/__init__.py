@@ -1,0 +1,1 @@
+"""Code of two teams whose Celery apps share the broker of tocsin."""
