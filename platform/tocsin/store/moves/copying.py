@@ -21,6 +21,7 @@ from sqlalchemy import Table
 from tocsin.errors import TocsinError
 from tocsin.store.moves import sql
 from tocsin.store.schema import days
+from tocsin.store.schema.lock_timeouts import locking_transaction
 from tocsin.store.shards.connections import DirectConnection
 from tocsin.store.shards.day_ranges import Days, all_windows
 from tocsin.store.transitions import details
@@ -174,7 +175,7 @@ def raise_fence(conn: Connection, first: int, last: int) -> None:
                 for statement in sql.create_fence(table, first, last):
                     conn.execute(statement.encode())
 
-        _locking(conn, create)
+        _locking(conn, table, create)
 
 
 def drop_fences(conn: Connection) -> None:
@@ -187,18 +188,17 @@ def drop_fences(conn: Connection) -> None:
         refused = conn.execute(sql.REFUSED, span).fetchone()
         if refused is not None and not refused[0]:
             drop = f"DROP TRIGGER IF EXISTS {name} ON {table}".encode()
-            _locking(conn, lambda drop=drop: conn.execute(drop))  # type: ignore[misc]
+            _locking(conn, table, lambda drop=drop: conn.execute(drop))  # type: ignore[misc]
 
 
 def _fences(conn: Connection) -> Iterable[tuple[str, str]]:
     return [(table, name) for table, name in conn.execute(sql.LIVE_FENCES)]
 
 
-def _locking(conn: Connection, work: Callable[[], object]) -> None:
+def _locking(conn: Connection, table: str, work: Callable[[], object]) -> None:
     for attempt in range(1, _LOCK_TRIES + 1):
         try:
-            with conn.transaction():
-                conn.execute("SET LOCAL lock_timeout = '500ms'")
+            with locking_transaction(conn, table):
                 work()
             return
         except psycopg.errors.LockNotAvailable:

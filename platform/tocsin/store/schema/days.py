@@ -25,7 +25,7 @@ from psycopg import Connection
 
 from tocsin.store.schema import last_runs
 from tocsin.store.schema.kept_runs import LATE, KeptRuns
-from tocsin.store.schema.lock_timeouts import lock_timeout
+from tocsin.store.schema.lock_timeouts import lock_timeout, locking_transaction
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.connections import DirectConnection, is_direct, transaction
 
@@ -36,9 +36,7 @@ _FILLFACTOR = {"runs": 70}
 # Two processes that attach partitions concurrently would wait for each other's locks in turn.
 _LOCK_SQL = "SELECT pg_advisory_xact_lock(hashtext('tocsin days'))"
 MOVE_LOCK = "hashtext('tocsin shard move')"
-# Waiting to detach blocks no reader or writer; waiting for a lock on a whole table does.
-_DETACH_WAIT = "5s"
-_TABLE_WAIT = "500ms"
+_DETACH_WAIT = "5s"  # waiting to detach blocks no reader or writer
 # The comment of a partition that retention detaches. Tables that an operator has detached lack it and are kept.
 _EXPIRED = "tocsin: past retention"
 _ATTACHED = """
@@ -237,8 +235,8 @@ def _drop_tables(connection: Connection, day: date, tables: Sequence[str]) -> No
     for table in reversed(tables):
         name = name_of(table, day)
         if is_direct(connection):
+            _mark_expired(connection, name)
             with lock_timeout(connection, _DETACH_WAIT):
-                _mark_expired(connection, name)
                 connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} CONCURRENTLY")
         _drop(connection, name)
 
@@ -294,9 +292,9 @@ def _finish_drops(connection: Connection, oldest: date) -> set[date]:
     """
     for table, name, pending in connection.execute(_ATTACHED, (list(DAILY),)).fetchall():
         if pending:
+            if _day_in(name) < oldest:
+                _mark_expired(connection, name)
             with lock_timeout(connection, _DETACH_WAIT):
-                if _day_in(name) < oldest:
-                    _mark_expired(connection, name)
                 connection.execute(f"ALTER TABLE {table} DETACH PARTITION {name} FINALIZE")
     names = [name for (name,) in connection.execute(_DETACHED, (_EXPIRED,))]
     for name in names:
@@ -305,9 +303,10 @@ def _finish_drops(connection: Connection, oldest: date) -> set[date]:
 
 
 def _mark_expired(connection: Connection, name: str) -> None:
-    connection.execute(f"COMMENT ON TABLE {name} IS '{_EXPIRED}'")
+    with locking_transaction(connection, name, _DETACH_WAIT):
+        connection.execute(f"COMMENT ON TABLE {name} IS '{_EXPIRED}'")
 
 
 def _drop(connection: Connection, name: str) -> None:
-    with lock_timeout(connection, _TABLE_WAIT):
+    with locking_transaction(connection, name):
         connection.execute(f"DROP TABLE {name}")

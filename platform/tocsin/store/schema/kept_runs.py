@@ -22,6 +22,7 @@ from psycopg.pq import TransactionStatus
 
 from tocsin.ids import RunKey
 from tocsin.store.schema.last_runs import of_day as last_runs_of
+from tocsin.store.schema.lock_timeouts import locking_transaction
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.day_ranges import CHILDREN_SPAN
 
@@ -31,7 +32,7 @@ LATE_SQL = "finished_at - scheduled_at > interval '1 hour'"
 MAX_REWRITTEN_RUNS = 20_000
 MAX_REWRITTEN_BYTES = 16 << 20
 _DELETED_PAGES = 1000  # in one statement
-_LOCK_LIMITS = "SET LOCAL lock_timeout = '500ms'; SET LOCAL statement_timeout = '2s'"
+_REWRITE_LIMIT = "SET LOCAL statement_timeout = '2s'"
 
 _KEY = "partition_id, job_id, scheduled_at"
 _PARENT = "coalesce(own -> 'of', own -> 'parent') AS parent"
@@ -153,8 +154,8 @@ class KeptRuns:
             return sum(len(row) for row in rows)
 
     def _rewrite(self, table: str) -> None:
-        with self._connection.transaction():
-            self._connection.execute(f"{_LOCK_LIMITS}; LOCK TABLE {table}")
+        with locking_transaction(self._connection, table):
+            self._connection.execute(f"{_REWRITE_LIMIT}; LOCK TABLE {table}")
             self._connection.execute(  # runs that were started since the kept ones were selected
                 f"INSERT INTO kept SELECT {_KEY} FROM {self._runs} WHERE {self._in_retention} ON CONFLICT DO NOTHING"
             )

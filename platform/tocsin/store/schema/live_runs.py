@@ -28,6 +28,7 @@ from psycopg import Connection
 from tocsin.ids import partition_of
 from tocsin.store.schema import days
 from tocsin.store.schema.kept_runs import IS_LIVE_SQL
+from tocsin.store.schema.lock_timeouts import locking_transaction
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.day_ranges import Days
 
@@ -46,7 +47,8 @@ _PAUSE = 0.05  # seconds between two tries
 
 _HORIZONS = "SELECT nullif(copy_horizon(), '-infinity'), nullif(live_horizon(), '-infinity')"
 # This mode conflicts only with itself, and a new lock makes the session read changed functions.
-_LOCK = "SET LOCAL lock_timeout = '5s'; LOCK TABLE old_live_runs IN SHARE UPDATE EXCLUSIVE MODE"
+_LOCK = "LOCK TABLE old_live_runs IN SHARE UPDATE EXCLUSIVE MODE"
+_LOCK_WAIT = "5s"
 _SET_HORIZON = """
 CREATE OR REPLACE FUNCTION {function}() RETURNS timestamptz LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
 AS $$ BEGIN RETURN '{day} UTC'; END $$
@@ -110,7 +112,7 @@ def maintain(conn: Connection[Any]) -> None:
 
 
 def _set(conn: Connection[Any], function: str, day: date) -> None:
-    with conn.transaction():
+    with locking_transaction(conn, "old_live_runs", _LOCK_WAIT):
         conn.execute(_LOCK)
         is_earlier = f"SELECT {function}() < %s"
         start = datetime.combine(day, time(), UTC)

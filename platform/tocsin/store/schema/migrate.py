@@ -18,15 +18,18 @@ import psycopg
 from alembic import command
 from alembic.config import Config
 from alembic.script import ScriptDirectory
-from sqlalchemy import Connection, create_engine, text
+from psycopg.pq import TransactionStatus
+from sqlalchemy import Connection, create_engine, event, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.pool import NullPool
 
 from tocsin.errors import TocsinError
 from tocsin.ids import PARTITIONS
 from tocsin.store.schema import days, live_runs
+from tocsin.store.schema.lock_timeouts import cancel_vacuums
 from tocsin.store.schema.revisions import current as current
 from tocsin.store.schema.revisions import head as head
+from tocsin.store.schema.tables import metadata
 from tocsin.store.shards import Shard, connections
 from tocsin.store.shards.connections import DIALECT, connect_direct
 from tocsin.store.shards.faults import Fault, classify
@@ -84,7 +87,22 @@ def _retry_locked(connection: Connection, work: Callable[[], None]) -> None:
                 raise
             connection.rollback()
             Event().wait(_PAUSE)
-    raise LockedError("a long transaction has locked a table that a migration changes")
+    raise LockedError("a long transaction has locked a table, or a vacuum of it cannot be cancelled")
+
+
+def _run_migrations(connection: Connection) -> None:
+    """Run the pending migrations. Each transaction first cancels the autovacuums, as it may lock any table."""
+    conn = driver(connection)
+
+    def before_statement(*_: object) -> None:
+        if not conn.autocommit and conn.info.transaction_status == TransactionStatus.IDLE:
+            cancel_vacuums(conn, metadata.tables)
+
+    event.listen(connection, "before_cursor_execute", before_statement)
+    try:
+        command.upgrade(config(connection), "head")
+    finally:
+        event.remove(connection, "before_cursor_execute", before_statement)
 
 
 def _lock_upgrade(connection: Connection) -> None:
@@ -168,8 +186,8 @@ def upgrade(
             if schema := _missing_schema(connection):
                 connection.execute(text(f'CREATE SCHEMA "{schema}"'))
             connection.commit()  # each migration has its own transaction, and some have none
-            if not is_newer(present):
-                command.upgrade(config(connection), "head")
+            if present is None or present < head():
+                _run_migrations(connection)
             connection.execute(_PARTITIONS, {"wanted": partition_ids})
             connection.commit()
             with _autocommit(driver(connection)) as conn:

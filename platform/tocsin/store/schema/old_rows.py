@@ -14,6 +14,7 @@ from uuid import UUID
 from psycopg import Connection
 
 from tocsin.ids import partition_of
+from tocsin.store.schema.lock_timeouts import locking_transaction
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import transaction
 from tocsin.store.shards.day_ranges import CHILDREN_SPAN, MAX_DAYS, Days, scan
@@ -263,7 +264,11 @@ def _purge(conn: Connection, rule: Rule, condition: str, parameters: dict[str, A
                 kept += len(batch) - len(job_ids)
                 batch = [row for row in batch if row[1] in job_ids]
             arguments = parameters | {"rows": [ctid for ctid, _ in batch]}
-            with transaction(conn):
+            with (
+                locking_transaction(conn, rule.table)
+                if rule.lock.startswith("LOCK TABLE")
+                else transaction(conn)
+            ):
                 if rule.lock:
                     conn.execute(rule.lock, arguments, prepare=False)
                 deleted = conn.execute(delete, arguments, prepare=False).rowcount
