@@ -26,6 +26,7 @@ from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 from tests.support.run_states import STATE_COLUMNS, state_values
 from tocsin import __version__
+from tocsin.config.queues import app_release
 from tocsin.config.settings import Settings, unknown
 from tocsin.model.job import POOL_PATTERN
 from tocsin.security.operator_policy import OperatorPolicy
@@ -319,7 +320,14 @@ class Backlog:
         self._connection, self._objects, self._count = connection, objects, 0
 
     def add(
-        self, pool: str, status: str, *, kind: str = "http", suspension: str | None = None, **held: bool
+        self,
+        pool: str,
+        status: str,
+        *,
+        kind: str = "http",
+        suspension: str | None = None,
+        release: str | None = None,
+        **held: bool,
     ) -> None:
         """Add a job with one run. `limited`: held by its overlap policy; `needs_permit`: by a quota."""
         self._count += 1
@@ -331,8 +339,8 @@ class Backlog:
         )
         self._connection.execute(
             f"INSERT INTO runs (partition_id, job_id, scheduled_at, {STATE_COLUMNS}, origin, job_version, tier, task_kind,"
-            f" suspension, limited) VALUES (%s, %s, now(), {state_values(status)}, 'schedule', 1, 'default', %s, %s, %s)",
-            (*key, kind, suspension, held.get("limited", False)),
+            f" suspension, release, limited) VALUES (%s, %s, now(), {state_values(status)}, 'schedule', 1, 'default', %s, %s, %s, %s)",
+            (*key, kind, suspension, release, held.get("limited", False)),
         )
         if held.get("needs_permit"):
             self._connection.execute(
@@ -365,6 +373,36 @@ def test_scaling_query_counts_the_runs_that_need_workers(full: Objects, database
         assert backlog.size("default") == 3, "a backlog held by a quota needs no more workers"
         backlog.add("flows", "waiting", limited=True)
         assert (backlog.size("default"), backlog.size("flows")) == (3, 2)
+
+
+def test_each_deployment_is_scaled_for_its_pools_and_its_release(database_url: str, tmp_path: Path) -> None:
+    settings = {
+        "default": {"TOCSIN_RELEASE": "shop-1"},
+        "next": {"TOCSIN_RELEASE": 2.5, "TOCSIN_POOLS": "default, gpu"},
+        "plain": {"TOCSIN_POOLS": "default"},
+    }
+    values = tmp_path / "values.yaml"
+    values.write_text(yaml.safe_dump({"pools": {name: {"settings": own} for name, own in settings.items()}}))
+    with psycopg.connect(libpq(database_url)) as connection:
+        backlog = Backlog(connection, render(REQUIRED, f"--values={values}"))
+        for pool, release, scaled in (
+            ("default", "shop-1", {"default"}),
+            ("default", "2.5", {"next"}),
+            ("gpu", "2.5", {"next"}),
+            ("default", "named-in-the-image", {"plain"}),
+            ("default", None, {"default", "next", "plain"}),
+            ("default", app_release("shop"), {"default", "next", "plain"}),
+            ("next", None, set()),
+        ):
+            for status, held in (
+                ("queued", {}),
+                ("running", {}),
+                ("waiting", {"limited": True}),
+                ("waiting", {"needs_permit": True}),
+            ):
+                backlog.add(pool, status, kind="workflow", release=release, **held)
+                assert {name for name in settings if backlog.size(name)} == scaled, (pool, release, status)
+                connection.rollback()
 
 
 def test_backlog_held_by_a_real_quota_adds_no_workers(

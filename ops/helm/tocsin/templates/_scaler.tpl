@@ -1,11 +1,33 @@
+{{/* TOCSIN_RELEASE of a Deployment; empty if the values do not set it. Arguments: root, settings (its own). */}}
+{{- define "tocsin.workflowRelease" -}}
+{{- $settings := hasKey .settings "TOCSIN_RELEASE" | ternary .settings .root.Values.settings -}}
+{{- include "tocsin.text" (get $settings "TOCSIN_RELEASE") -}}
+{{- end }}
+
 {{/*
-Demand of a pool, in worker slots. Workflow tasks and activities each have their own, fewer slots in a worker, so they are
+Condition for the runs `r` that the workers of a Deployment can take. A release that the values do not name may come from
+an image or a Secret, so it counts for the Deployments without one. Arguments: root, env.
+*/}}
+{{- define "tocsin.served" -}}
+{{- $pools := regexFindAll "[a-z0-9-]+" (toString .env.TOCSIN_POOLS) -1 -}}
+coalesce(r.own ->> 'pool', j.pool) IN ('{{ join "', '" $pools }}')
+{{- with include "tocsin.workflowRelease" (dict "root" .root "settings" .env) -}}
+  {{- /* The tasks of a Celery app have its name in place of a release. */}} AND (r.release IS NULL OR r.release = '{{ . }}' OR starts_with(r.release, 'celery:'))
+{{- else -}}
+  {{- range include "tocsin.pools" .root | fromYaml -}}
+    {{- with include "tocsin.workflowRelease" (dict "root" $.root "settings" .settings) }} AND r.release IS DISTINCT FROM '{{ . }}'{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+Demand of a Deployment, in worker slots. Workflow tasks and activities each have their own, fewer slots in a worker, so they are
 scaled to that unit, and the fullest kind of slot decides. Runs held back by limits count as one altogether: they keep a
-pool from scaling to zero, and more workers could not start them sooner. Arguments: root, pool, env.
+pool from scaling to zero, and more workers could not start them sooner. Arguments: root, env.
 */}}
 {{- define "tocsin.query" -}}
 {{- $kinds := .root.Files.Get "task_kinds.json" | fromJson -}}
-{{- $inPool := printf "coalesce(r.own ->> 'pool', j.pool) = '%s' AND r.task_kind NOT IN ('%s')" .pool (join "', '" $kinds.unscaled) -}}
+{{- $isServed := printf "%s AND r.task_kind NOT IN ('%s')" (include "tocsin.served" .) (join "', '" $kinds.unscaled) -}}
 SELECT greatest(
   count(*) FILTER (WHERE r.task_kind NOT IN ('{{ keys $kinds.slots | sortAlpha | join "', '" }}'))
   {{- range $kind, $slots := $kinds.slots }},
@@ -15,18 +37,18 @@ SELECT greatest(
 ) + (
   EXISTS (SELECT FROM gate_queue g JOIN jobs j USING (partition_id, job_id),
           {{- /* LIMIT makes this one lookup for each waiting run; a join could read all recent runs. */}}
-          LATERAL (SELECT task_kind, own FROM live_runs
+          LATERAL (SELECT task_kind, own, release FROM live_runs
                    WHERE (partition_id, job_id, scheduled_at) = (g.partition_id, g.job_id, g.scheduled_at) LIMIT 1) r
-          WHERE {{ $inPool }})
+          WHERE {{ $isServed }})
   OR EXISTS (SELECT FROM live_runs r JOIN jobs j USING (partition_id, job_id)
-             WHERE r.limited AND r.status = 'waiting' AND {{ $inPool }}))::int
+             WHERE r.limited AND r.status = 'waiting' AND {{ $isServed }}))::int
 FROM (
-  SELECT partition_id, job_id, task_kind, own FROM live_runs WHERE status = 'queued'
+  SELECT partition_id, job_id, task_kind, own, release FROM live_runs WHERE status = 'queued'
   UNION ALL
-  SELECT partition_id, job_id, task_kind, own FROM live_runs
+  SELECT partition_id, job_id, task_kind, own, release FROM live_runs
   WHERE status = 'running' AND suspension IS NULL
 ) r JOIN jobs j USING (partition_id, job_id)
-WHERE {{ $inPool }}
+WHERE {{ $isServed }}
 {{- end }}
 
 {{- define "tocsin.scaler" -}}

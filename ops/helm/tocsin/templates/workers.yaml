@@ -18,6 +18,6 @@
 {{ include "tocsin.deployment" $worker }}
 {{- if $scaled }}
 ---
-{{ include "tocsin.scaler" (set $worker "pool" $pool) }}
+{{ include "tocsin.scaler" $worker }}
 {{- end }}
 {{- end }}
