@@ -639,7 +639,7 @@ def test_partitions_are_listed_by_node(
 
 
 @pytest.mark.ci_cases(
-    "packages_overlap", "entry_refused", "database_unreachable", "schema_behind", "schema_newer", "days_missing",
+    "packages_overlap", "entry_refused", "database_unreachable", "schema_behind", "days_missing",
     "triggers_set_aside", "workers_lost", "broker_rights_missing",
 )  # fmt: skip
 @pytest.mark.parametrize("code", FAULTS)
@@ -649,6 +649,12 @@ def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, 
     assert [finding["code"] for finding in findings] == [code]
     assert word in findings[0]["seen"] + findings[0]["fix"]
     assert doctor() == []
+
+
+def test_database_with_a_newer_schema_is_examined(cluster: Cluster, doctor: Doctor) -> None:
+    with schema(cluster, "9999"), days_kept(cluster):
+        levels = {finding["code"]: finding["level"] for finding in doctor()}
+    assert levels == {"schema_newer": "note", "days_kept": "warning"}
 
 
 def test_pooler_without_a_direct_connection_is_reported(

@@ -27,7 +27,7 @@ _PATIENCE = 5.0  # seconds to wait for a free connection
 
 @dataclass(slots=True, kw_only=True)
 class Cluster:
-    """Reachable components of a cluster. `databases` contains only shards with this version's schema."""
+    """Reachable components of a cluster. `databases` lacks the shards whose schema is behind."""
 
     settings: Settings
     databases: dict[Shard, Connection] = field(default_factory=dict)
@@ -58,17 +58,17 @@ def open_databases(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
             yield finding("database_foreign", f"shard {shard.name}: {error}", remedy=error.fix)
             continue
         expected = revisions.head()
-        if revision == expected:
-            cluster.databases[shard] = conn
-        elif revision is None or revision < expected:
+        if revision is None or revision < expected:
             yield finding(
                 "schema_behind",
                 f"shard {shard.name} has schema {revision or 'none'}, but this version requires {expected}",
             )
-        else:
+            continue
+        cluster.databases[shard] = conn
+        if revision > expected:
             yield finding(
                 "schema_newer",
-                f"shard {shard.name} has schema {revision}, but this version only supports {expected}",
+                f"shard {shard.name} has schema {revision}, which is newer than {expected} of this version",
             )
     # Twice, since a shard's partitions can depend on the report of a shard that is queried after it.
     for _ in range(2):

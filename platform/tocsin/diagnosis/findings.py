@@ -42,7 +42,7 @@ KINDS: dict[str, Kind] = {
     ),
     "first_shard_differs": Kind(E, first_shard.FIX),
     "schema_behind": Kind(E, "run `tocsin db upgrade`"),
-    "schema_newer": Kind(E, "install the version of tocsin that the rest of the cluster uses"),
+    "schema_newer": Kind(N, "none during an upgrade or after a rollback; otherwise upgrade tocsin here"),
     "direct_url_missing": Kind(W, DIRECT_URL_FIX),
     "connections_full": Kind(
         W, "increase max_connections or the database's CONNECTION LIMIT, or use PgBouncer"

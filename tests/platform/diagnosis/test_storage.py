@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.support.patience import eventually
+from tests.support.patience import PATIENCE, eventually
 from tests.support.postgres import StockPostgres
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import storage
@@ -51,6 +52,43 @@ def test_failing_archive(part: Part, command: str, segments: int, monkeypatch: p
     eventually(lambda: codes(part) == ["archive_failing"])
     archive_with(part, "true", 1)
     eventually(lambda: codes(part) == [])
+
+
+@contextmanager
+def new_archive(directory: Path, **settings: int) -> Iterator[Part]:
+    """Turn on archiving on a server that has written several segments without it."""
+    with StockPostgres(directory) as server, connect(server.url) as conn:
+        conn.execute("CREATE ROLE plain; CREATE TABLE filler (n int)")
+        conn.execute("SELECT pg_logical_emit_message(true, '', repeat('x', 60000000))")
+    with (
+        StockPostgres(directory, settings={"archive_mode": True, **settings}) as server,
+        connect(server.url) as conn,
+    ):
+        own_settings = Settings(database_url=server.url)
+        yield Part(conn, own_settings.shards.shards[0], own_settings)
+
+
+def test_new_archive_is_judged_by_new_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(storage, "IDLE_SECONDS", 0)
+    with new_archive(tmp_path) as part:
+        assert codes(part) == []
+        archive_with(part, "/no/such/archive.sh", 4)
+        assert codes(part) == ["archive_failing"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("command", "expected"), [("true", []), ("/no/such/archive.sh", ["archive_failing"])]
+)
+def test_new_archive_of_an_idle_server(
+    tmp_path: Path, command: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(storage, "IDLE_SECONDS", 10)
+    with new_archive(tmp_path, archive_timeout=1, checkpoint_timeout=30) as part:
+        archive_with(part, command, 0)
+        is_due = "SELECT FROM pg_postmaster_start_time() AS start WHERE now() > start + interval '42 s'"
+        eventually(lambda: part.conn.execute(is_due).rowcount, timeout=PATIENCE + 42)
+        assert codes(part) == expected
 
 
 def test_full_disk(part: Part, tmp_path: Path) -> None:
