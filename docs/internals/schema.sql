@@ -263,7 +263,7 @@ CREATE INDEX old_live_runs_limited ON old_live_runs (partition_id, job_id) WHERE
 -- These serve the statements that read the view `live_runs`, like the indexes of `runs` with the same suffixes. For
 -- store/schema/live_runs.py (COLUMNS).
 CREATE INDEX old_live_runs_queued ON old_live_runs (partition_id, fired_at) WHERE status = 'queued';
--- For store/schema/live_runs.py (COLUMNS); store/workflows/pins.py (_COUNT).
+-- For store/schema/live_runs.py (COLUMNS, _DELETE_UNMAINTAINED); store/workflows/pins.py (_COUNT).
 CREATE INDEX old_live_runs_times ON old_live_runs (scheduled_at, job_id);
 -- For store/schema/live_runs.py (COLUMNS); store/workflows/live_histories.py (_PAGE).
 CREATE INDEX old_live_runs_workflows ON old_live_runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;

@@ -12,6 +12,9 @@ Maintenance moves it in three steps, none of which blocks a statement:
 3. `live_horizon()` is moved: the view reads the copies.
 
 A horizon that is not moved, or a plan that has the former one, costs time and changes no result.
+
+Logical replication carries the copies, but not the functions. Its target can have copies from `copy_horizon()` on,
+which no trigger keeps current. The view does not read these copies, and step 1 deletes them.
 """
 
 from __future__ import annotations
@@ -53,6 +56,8 @@ _SET_HORIZON = """
 CREATE OR REPLACE FUNCTION {function}() RETURNS timestamptz LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
 AS $$ BEGIN RETURN '{day} UTC'; END $$
 """
+# Index: old_live_runs_times.
+_DELETE_UNMAINTAINED = "DELETE FROM old_live_runs WHERE scheduled_at >= copy_horizon()"
 _WRITERS = """
 SELECT DISTINCT virtualtransaction FROM pg_locks
 WHERE mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -117,6 +122,7 @@ def _set(conn: Connection[Any], function: str, day: date) -> None:
         is_earlier = f"SELECT {function}() < %s"
         start = datetime.combine(day, time(), UTC)
         if conn.execute(is_earlier.encode(), (start,), prepare=False).fetchall() == [(True,)]:
+            conn.execute(_DELETE_UNMAINTAINED, prepare=False)
             conn.execute(_SET_HORIZON.format(function=function, day=day).encode())
 
 

@@ -61,6 +61,17 @@ def test_horizon_waits_for_a_writer_that_has_not_seen_it(
     assert_view_is_current(table, copies=1)
 
 
+def test_replicated_copies_beyond_the_horizon_are_replaced(table: Table) -> None:
+    job = table.job()
+    ended, _ = table.run(job), table.run(job)
+    table.conn.execute(f"INSERT INTO old_live_runs ({COLUMNS}) SELECT {COLUMNS} FROM runs")
+    table.conn.execute(set_status("running"))
+    table.conn.execute(f"{set_status('cancelled')} WHERE scheduled_at = '{ended.scheduled_at}'")
+    assert_view_is_current(table, copies=2)
+    pass_today(table.conn)
+    assert_view_is_current(table, copies=1)
+
+
 def test_horizon_never_moves_back(table: Table) -> None:
     pass_today(table.conn)
     table.run(table.job())
