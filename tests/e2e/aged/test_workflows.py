@@ -209,8 +209,12 @@ def test_runs_on_distant_days_are_compared(past: Past, api: Api) -> None:
     )
     past.request(past.start("unrepaired", 310, "failed"), child(), "failed")
     past.request(past.start("subscription", 320), child(), "failed", created_at=past.ago(1))
-    redriven = past.start("redriven", 330, past_attempts=1)
-    past.run(redriven, 50, "failed")
+    redriven = past.start("redriven", 330, "failed")
+    later = past.run(redriven, 50, "failed")
+    api.db.execute(
+        "UPDATE runs SET status = 'scheduled', finished_at = NULL, past_attempts = 1 WHERE scheduled_at = %s",
+        (redriven.scheduled_at,),
+    )
     overtaken = past.start("declared", 340)
     past.declare(overtaken)
     past.run(overtaken, 60, "succeeded")
@@ -228,7 +232,7 @@ def test_runs_on_distant_days_are_compared(past: Past, api: Api) -> None:
 
     assert past.ids(status="failed", limit=1) == [
         "subscription/1",
-        "redriven",
+        str(later),  # the name selects the live run
         "unrepaired/1",
         "unrepaired",
     ]

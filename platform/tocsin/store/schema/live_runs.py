@@ -12,6 +12,9 @@ Maintenance moves it in three steps, none of which blocks a statement:
 3. `live_horizon()` is moved: the view reads the copies.
 
 A horizon that is not moved, or a plan that has the former one, costs time and changes no result.
+
+Logical replication carries the copies, but not the functions. Its target can have copies from `copy_horizon()` on,
+which no trigger keeps current. The view does not read these copies, and step 1 deletes them.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from psycopg import Connection
 from tocsin.ids import partition_of
 from tocsin.store.schema import days
 from tocsin.store.schema.kept_runs import IS_LIVE_SQL
+from tocsin.store.schema.lock_timeouts import locking_transaction
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.day_ranges import Days
 
@@ -46,11 +50,14 @@ _PAUSE = 0.05  # seconds between two tries
 
 _HORIZONS = "SELECT nullif(copy_horizon(), '-infinity'), nullif(live_horizon(), '-infinity')"
 # This mode conflicts only with itself, and a new lock makes the session read changed functions.
-_LOCK = "SET LOCAL lock_timeout = '5s'; LOCK TABLE old_live_runs IN SHARE UPDATE EXCLUSIVE MODE"
+_LOCK = "LOCK TABLE old_live_runs IN SHARE UPDATE EXCLUSIVE MODE"
+_LOCK_WAIT = "5s"
 _SET_HORIZON = """
 CREATE OR REPLACE FUNCTION {function}() RETURNS timestamptz LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
 AS $$ BEGIN RETURN '{day} UTC'; END $$
 """
+# Index: old_live_runs_times.
+_DELETE_UNMAINTAINED = "DELETE FROM old_live_runs WHERE scheduled_at >= copy_horizon()"
 _WRITERS = """
 SELECT DISTINCT virtualtransaction FROM pg_locks
 WHERE mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -110,11 +117,12 @@ def maintain(conn: Connection[Any]) -> None:
 
 
 def _set(conn: Connection[Any], function: str, day: date) -> None:
-    with conn.transaction():
+    with locking_transaction(conn, "old_live_runs", _LOCK_WAIT):
         conn.execute(_LOCK)
         is_earlier = f"SELECT {function}() < %s"
         start = datetime.combine(day, time(), UTC)
         if conn.execute(is_earlier.encode(), (start,), prepare=False).fetchall() == [(True,)]:
+            conn.execute(_DELETE_UNMAINTAINED, prepare=False)
             conn.execute(_SET_HORIZON.format(function=function, day=day).encode())
 
 
