@@ -210,7 +210,7 @@ def test_runs_on_distant_days_are_compared(past: Past, api: Api) -> None:
     past.request(past.start("unrepaired", 310, "failed"), child(), "failed")
     past.request(past.start("subscription", 320), child(), "failed", created_at=past.ago(1))
     redriven = past.start("redriven", 330, "failed")
-    later = past.run(redriven, 50, "failed")
+    past.run(redriven, 50, "failed")  # not listed: the ID selects the live run
     api.db.execute(
         "UPDATE runs SET status = 'scheduled', finished_at = NULL, past_attempts = 1 WHERE scheduled_at = %s",
         (redriven.scheduled_at,),
@@ -232,16 +232,15 @@ def test_runs_on_distant_days_are_compared(past: Past, api: Api) -> None:
 
     assert past.ids(status="failed", limit=1) == [
         "subscription/1",
-        str(later),  # the name selects the live run
         "unrepaired/1",
         "unrepaired",
     ]
-    assert past.counts() == {"running": 3, "stuck": 0, "failed": 4, "cancelled": 0}
+    assert past.counts() == {"running": 3, "stuck": 0, "failed": 3, "cancelled": 0}
     assert past.ids(status="scheduled") == ["subscription", "redriven", str(overtaken)]
     assert [(item["workflowId"], item["status"]) for item in past.pages(limit=3)] == [
-        ("subscription/1", "failed"), ("parent/1", "succeeded"), ("repaired", "succeeded"), ("unrepaired/1", "failed"),
-        ("unrepaired", "failed"), ("subscription", "scheduled"), ("redriven", "scheduled"), ("declared", "succeeded"),
-        ("parent", "succeeded"),
+        ("subscription/1", "failed"), ("declared", "succeeded"), ("parent/1", "succeeded"), ("repaired", "succeeded"),
+        ("unrepaired/1", "failed"), ("unrepaired", "failed"), ("subscription", "scheduled"), ("redriven", "scheduled"),
+        (str(overtaken), "scheduled"), ("parent", "succeeded"),
     ]  # fmt: skip
     assert listed(api, f"/workflows?parent={repaired}", "workflowId") == [f"{repaired}/1"]
     for workflow_id, key in {
