@@ -27,10 +27,10 @@ from celery.concurrency.solo import TaskPool
 from tocsin.config import topology
 from tocsin.config.queues import TASK_PREFIX, app_release, consumed, is_amqp, release_pool
 from tocsin.config.settings import Settings, load
-from tocsin.config.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.errors import InvalidError, ShardUnavailableError
 from tocsin.library_versions import check_library_of
 from tocsin.model.status import Tier
+from tocsin.model.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.execution.prefetch import prefetch_count

@@ -15,12 +15,12 @@ from pydantic import Field
 from sqlalchemy import Connection
 
 from tocsin.config.queues import release_pool
-from tocsin.config.task_kinds import worker_command
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Overlap, Reason, RunOrigin, RunStatus
+from tocsin.model.task_kinds import worker_command
 from tocsin.model.upstream import Absence, UpstreamState
 from tocsin.store.cluster import maintenance_mode
 from tocsin.store.concurrency.permits import home_of

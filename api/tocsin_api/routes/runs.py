@@ -14,7 +14,6 @@ from uuid import UUID
 from pydantic import Field
 from sqlalchemy import Connection
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import Problem, TocsinError
 from tocsin.ids import RunKey, format_job_id, parse_run_id, run_id
 from tocsin.model.account import LATE, account_of
@@ -23,6 +22,7 @@ from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, WorkflowPartOut
 from tocsin.model.status import Reason, RunOrigin, RunStatus
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store import jobs
 from tocsin.store.backfills import single_time
 from tocsin.store.dependencies import states

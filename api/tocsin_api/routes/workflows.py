@@ -16,13 +16,13 @@ from uuid import uuid4
 from pydantic import Field
 from sqlalchemy import Connection
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError, Problem
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
 from tocsin.model.duration import Document, Whole
 from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out, RunOut
 from tocsin.model.status import Reason, RunOrigin, RunStatus
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store.group_commit import writes
 from tocsin.store.jobs import Job
 from tocsin.store.runs import reading

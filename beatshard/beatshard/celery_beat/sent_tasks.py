@@ -64,7 +64,9 @@ class SentTasks:
                 "at": sent_at,
                 "version": job.version,
             }
-            conn.exec_driver_sql(creation.RECORD_SENT, run | {"tier": job.document["tier"]} | outcome)
+            conn.exec_driver_sql(
+                creation.RECORD_SENT, run | {"tier": job.document["tier"], "kind": "celery"} | outcome
+            )
 
         transactions.at(self.shards, partition_of(job.job_id), insert)
 

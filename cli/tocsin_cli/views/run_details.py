@@ -6,6 +6,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 
+from tocsin.model.task_kinds import kinds_that
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.details import Details, value_text
 from tocsin_cli.views.emit import Columns, Item, table_of
@@ -87,7 +88,7 @@ def _commands(run: Item) -> list[str]:
     run_id, kind = shown_run_id(run["runId"]), run.get("kind")
     commands = {
         "workflow get": kind == "workflow",
-        "run logs": kind in ("docker", "command", "function", "kubernetes"),
+        "run logs": kind in kinds_that(lambda kind: kind.is_process),
         "failure retry": run.get("unresolved"),
         "failure dismiss": run.get("unresolved"),
         "run watch": not run.get("finishedAt"),

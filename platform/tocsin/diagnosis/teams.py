@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from tocsin.config.queues import own_kind, release_of
-from tocsin.config.task_kinds import FUNCTION, WORKFLOW
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.served_teams import ServedTeams
+from tocsin.model.task_kinds import FUNCTION, WORKFLOW
 from tocsin.store.runs import backlog
 
 _MAX_NAMED = 5  # workers

@@ -12,9 +12,10 @@ from typing import Any
 
 from tocsin.errors import Problem
 from tocsin.model.job import CatchUpPolicy, Concurrency, RetryPolicy
-from tocsin.model.notice import EVENTS, OUTPUT_KINDS
+from tocsin.model.notice import EVENTS
 from tocsin.model.secret_reference import references, texts_with_braces
 from tocsin.model.task import HttpTask
+from tocsin.model.task_kinds import TASK_KINDS, kinds_that
 from tocsin.model.template import NAMES, variables
 from tocsin.model.time_variables import ANY_NAME, FIELDS, VARIABLE
 from tocsin.model.workflow_limits import DEFAULTS, has_attempts, unused_values
@@ -33,8 +34,8 @@ _DEFAULTS = {
 # Kinds of tasks that can fail with a condition of `retryOn`.
 _CONDITIONS = {
     r"[1-5]..|http_status": ("http", "notice"),
-    r"exit \d+|exit_code": ("command", "docker", "function", "kubernetes"),
-    r"image_missing|image_pull": ("docker", "kubernetes"),
+    r"exit \d+|exit_code": kinds_that(lambda kind: kind.is_process),
+    r"image_missing|image_pull": kinds_that(lambda kind: kind.has_image),
 }
 # Fields whose template variables are validated.
 _VALIDATED = {
@@ -116,7 +117,7 @@ def _events(job: Job, kind: str) -> Iterator[Problem]:
         yield _no_effect("notify", "without an event that begins a problem", "add failure to `on`")
     elif "breach" in events and not events >= set(EVENTS) and not job.get("serviceLevel"):
         yield _no_effect("notify/on", "for `breach` without a service level", "add serviceLevel")
-    if "output" in events and kind not in OUTPUT_KINDS:
+    if "output" in events and not TASK_KINDS[kind].prints_output:
         yield _no_effect("notify/on", f"for `output` of a task of the kind {kind}", "remove `output`")
 
 

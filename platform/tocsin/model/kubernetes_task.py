@@ -12,8 +12,6 @@ from tocsin.errors import Problem
 from tocsin.model.duration import Document, Flag, Seconds
 from tocsin.model.secret_reference import refuse_references
 
-# Time for which an attempt waits for its pod to be deleted, or after its timeout for the API server.
-OVERTIME_SECONDS = 600
 _LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"  # RFC 1123
 _NAMES = {"namespace": re.compile(_LABEL), "cron_job": re.compile(rf"{_LABEL}(\.{_LABEL})*")}
 

@@ -24,7 +24,6 @@ from tocsin.schedules.zones import zone_named
 
 Event = Literal["failure", "recovery", "breach", "missed", "pause", "output"]
 EVENTS: tuple[Event, ...] = ("failure", "recovery", "breach", "missed")  # default
-OUTPUT_KINDS = ("command", "docker", "kubernetes")  # as in the trigger `record_output`
 NAMES = ("key", "action", "event", "cause", "count", "jobs", "text", "title", "error", "scheduledAt", "url")
 _ADDRESS = re.compile(
     r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@([A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?(?:\.[A-Za-z0-9-]+)*)"

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import Enum
+from functools import lru_cache
+from typing import Any
 
+import msgspec
 from pydantic import Field, field_validator
 
 from tocsin import schedules
@@ -16,6 +20,7 @@ from tocsin.model.duration import Whole
 from tocsin.model.job import CatchUpPolicy, RetryPolicy
 from tocsin.model.retry_condition import exactness
 from tocsin.model.status import CatchUp, GapReason, Overlap, Reason
+from tocsin.model.task_kinds import TASK_KINDS
 from tocsin.schedules.exclusions import local_day
 from tocsin.schedules.local import YEARS, first_moment
 
@@ -27,6 +32,7 @@ _RETRIED_REASONS = frozenset(
 # A container's program may have failed for a temporary reason; a missing image stays missing.
 _RETRIED_REASONS |= {Reason.EXIT_CODE, Reason.SIGNAL, Reason.OUT_OF_MEMORY, Reason.IMAGE_PULL, Reason.ENGINE}
 _RETRIED_REASONS |= {Reason.SECRET, Reason.TOKEN}  # the secret or the worker's key may be added meanwhile
+MAX_DEATHS = 10  # of workers in one workflow task
 RETRY_AFTER_CAP = timedelta(hours=1)
 UNLIMITED_ATTEMPTS = 2**31 - 1  # a number, which the statements of earlier releases can compare
 
@@ -85,6 +91,37 @@ def backoff(policy: RetryPolicy, attempt: int, draw: float) -> timedelta:
     return timedelta(seconds=seconds * (draw if policy.jitter == "full" else 1.0))
 
 
+def read_policy(stored: Mapping[str, Any] | None) -> RetryPolicy:
+    """Return a stored retry policy; only the limits of one that a newer release has written."""
+    return _parsed_policy(msgspec.json.encode(stored or {}))
+
+
+@lru_cache(1000)
+def _parsed_policy(text: bytes) -> RetryPolicy:
+    stored = msgspec.json.decode(text)
+    limits = {key: stored[key] for key in ("maxAttempts", "totalSec") if key in stored}
+    for document in (stored, limits):
+        with suppress(ValueError):
+            return ActivityRetryPolicy.model_validate(document)
+    return RetryPolicy()
+
+
+def allows_attempt(policy: RetryPolicy, attempt: int, elapsed: float = 0.0) -> bool:
+    """Return whether attempt number `attempt` may begin `elapsed` seconds after the first one."""
+    is_late = attempt > 1 and policy.total_sec is not None and elapsed >= policy.total_sec
+    return attempt <= policy.max_attempts and not is_late
+
+
+def may_retry(policy: RetryPolicy, attempt: int, failure: Failure, elapsed: float = 0.0) -> bool:
+    """Return whether the next attempt may follow this failed one, `elapsed` seconds after the first one began."""
+    return retryable(policy, failure) and allows_attempt(policy, attempt + 1, elapsed)
+
+
+def is_unrepeatable(stored: Mapping[str, Any] | None) -> bool:
+    """Return whether a stored retry policy forbids another attempt after one whose outcome is unknown."""
+    return not may_retry(read_policy(stored), 1, Failure(reason=Reason.LEASE_EXPIRED))
+
+
 def decide_retry(
     policy: RetryPolicy, attempt: int, failure: Failure, draw: float, elapsed: float = 0.0
 ) -> Retry | None:
@@ -93,14 +130,50 @@ def decide_retry(
     `elapsed` is the time in seconds since the first attempt began. A `Retry-After` of the target is honoured, up to
     RETRY_AFTER_CAP, when it is longer than the backoff.
     """
-    if attempt >= policy.max_attempts or not retryable(policy, failure):
-        return None
     delay = backoff(policy, attempt, draw)
     if failure.retry_after is not None:
         delay = max(delay, min(failure.retry_after, RETRY_AFTER_CAP))
-    if policy.total_sec is not None and elapsed + delay.total_seconds() >= policy.total_sec:
-        return None
-    return Retry(delay=delay)
+    return (
+        Retry(delay=delay) if may_retry(policy, attempt, failure, elapsed + delay.total_seconds()) else None
+    )
+
+
+class Recovery(Enum):
+    """Decision about a run whose lease has expired."""
+
+    RESUME = "resume"  # another worker continues the same attempt
+    RETRY = "retry"  # the next attempt starts without a backoff, because the target has not failed
+    FAIL = "fail"
+    CANCEL = "cancel"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExpiredLease:
+    """Facts about an attempt whose lease has expired."""
+
+    kind: str  # of its task
+    reason: Reason  # TIMEOUT after its deadline, otherwise LEASE_EXPIRED
+    attempt: int  # since the last redrive
+    elapsed: float
+    cancel_requested: bool = False
+    has_begun: bool = True  # not if it was only claimed, or its target has not reported its start
+    is_polling: bool = False
+    deaths: int | None = None  # workers that the task of a workflow has lost, including this one
+
+
+def decide_recovery(policy: RetryPolicy, lease: ExpiredLease) -> Recovery:
+    """Return how a run continues whose worker has died, or has not reported by the deadline."""
+    if lease.cancel_requested:
+        return Recovery.CANCEL
+    if not lease.has_begun:
+        return Recovery.RESUME
+    if (lease.deaths or 0) >= MAX_DEATHS:
+        return Recovery.FAIL
+    survives_worker = lease.kind in TASK_KINDS and TASK_KINDS[lease.kind].survives_worker
+    if survives_worker or (lease.is_polling and lease.reason is not Reason.TIMEOUT):
+        return Recovery.RESUME
+    is_retried = may_retry(policy, lease.attempt, Failure(reason=lease.reason), lease.elapsed)
+    return Recovery.RETRY if is_retried else Recovery.FAIL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

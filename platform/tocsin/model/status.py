@@ -157,4 +157,5 @@ SERVER_FIELDS = frozenset(
 
 POSTPONED = "the job was postponed"  # error of the run of a time that an edit of `at` has replaced
 # End of the error of a run whose Celery task or accepted HTTP call outlives its timeout or cancellation.
+REPLACED_ERROR = "replaced by a newer run of the job"
 NOT_STOPPED = "the work was not stopped and may still be running"

@@ -9,17 +9,10 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from tocsin.model.task_kinds import TASK_KINDS
 from tocsin.model.template import TIME_NAMES, map_texts
 
-# By the kind of the task. A `script` is not among them, because a shell parses it.
-FIELDS = {
-    "celery": ("args", "kwargs", "headers"),
-    "command": ("run", "env", "stdin"),
-    "docker": ("command", "args", "env"),
-    "function": ("args", "kwargs"),
-    "kubernetes": ("template",),
-    "workflow": ("args", "kwargs", "context"),
-}
+FIELDS = {name: kind.time_fields for name, kind in TASK_KINDS.items() if kind.time_fields}
 ANY_NAME = re.compile("|".join(TIME_NAMES))
 VARIABLE = re.compile(r'\{\{(?P<escape> *"\{\{" *\}\})?(?P<tail> *(?P<name>' + ANY_NAME.pattern + r") *\}\})")
 

@@ -26,16 +26,16 @@ class MissedTimes:
 
     def has(self, claimed: Claimed, now: datetime) -> bool:
         """Return whether a newer time of the job is sent instead of this one."""
-        if claimed.catch_up is None or claimed.catch_up["schedule"] is None:
+        if not claimed.is_scheduled or claimed.job.get("schedule") is None:
             return False
         job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
         if job in self._dropped and scheduled_at < self._dropped[job]:
             return True
-        policy = CatchUpPolicy.model_validate(claimed.catch_up.get("catchUp") or {})
+        policy = CatchUpPolicy.model_validate(claimed.job.get("catchUp") or {})
         first = min(scheduled_at, self._unsent.get(job, scheduled_at))
         if now - first <= timedelta(seconds=policy.window_sec):
             return False
-        schedule = schedules.parse(claimed.catch_up["schedule"])
+        schedule = schedules.parse(claimed.job["schedule"])
         now -= schedule.jitter  # no time is late before its jitter has passed
         decision = decide_catch_up(schedule, policy, first, now)
         while decision.fire is None and decision.next is not None and decision.next <= now:

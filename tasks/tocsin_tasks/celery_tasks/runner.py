@@ -345,9 +345,9 @@ class CeleryRunner(Runner):
         """Return the entry from which the job was made, as it is now, or None. Raises WithdrawnError."""
         if not claimed.job_name.startswith(ROW_JOB) or ROW_NAME not in task.headers:
             return entries.find(claimed.job_name)
-        if claimed.catch_up is None:  # an operator has started the run
+        if not claimed.is_scheduled:  # an operator has started the run
             return entries.of_row(task, None)
-        schedule = celery_schedule(claimed.catch_up["schedule"])
+        schedule = celery_schedule(claimed.job["schedule"])
         task = self._rows.task_of(claimed.job_name, task, schedule, claimed.lease.key.scheduled_at)
         return entries.of_row(task, schedule)
 

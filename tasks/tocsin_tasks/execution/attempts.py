@@ -19,9 +19,9 @@ from typing import Any
 from uuid import UUID
 
 from tocsin import clock
-from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import RunKey
 from tocsin.model.polling import LAST_POLL_SECONDS, POLL_SECONDS
+from tocsin.model.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
 

@@ -20,6 +20,7 @@ from datetime import timedelta
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
+from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.day_ranges import groups
@@ -159,6 +160,7 @@ class Claimer:
                 lease=timedelta(seconds=self._lease_seconds),
                 notified=[delivery.key for delivery in deliveries if delivery.notified],
                 available=sent - self._group.available_since,
+                of_workflows=self._group.kind in (WORKFLOW, ACTIVITY),
             )
         except Exception as error:
             await self._not_claimed(deliveries, error)

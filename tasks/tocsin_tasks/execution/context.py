@@ -36,6 +36,7 @@ class GroupContext(Protocol):
 
     worker: WorkerContext
     settings: Settings
+    kind: str
     attempts: Attempts
     available_since: float
 

@@ -24,9 +24,9 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from tocsin import clock
-from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import NOT_STOPPED, Reason
+from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (

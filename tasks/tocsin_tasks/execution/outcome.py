@@ -10,8 +10,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from tocsin.model.job import RetryPolicy
-from tocsin.model.policy import ActivityRetryPolicy, Failure, decide_retry
+from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason, Suspension
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.runs.output import Output, oversize_error
@@ -145,10 +144,8 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
                 ending=Ending.SUCCEEDED, error=error, http_status=outcome.http_status, output=outcome.output
             )
         case Failed():
-            number = claimed.lease.attempt - claimed.past_attempts
-            retry = decide_retry(
-                read_policy(claimed), number, outcome.failure, random.random(), claimed.elapsed + took
-            )
+            elapsed = claimed.elapsed + took
+            retry = decide_retry(claimed.policy, claimed.number, outcome.failure, random.random(), elapsed)
             return result(
                 ending=Ending.RETRY if retry else Ending.FAILED,
                 reason=outcome.failure.reason,
@@ -211,11 +208,3 @@ def missed(claimed: Claimed) -> Result:
         reason=Reason.REPLACED,
         error=NO_WORKER,
     )
-
-
-def read_policy(claimed: Claimed) -> RetryPolicy:
-    """Return the job's retry policy, or the default one: a policy of a newer release must not lose the run."""
-    try:
-        return ActivityRetryPolicy.model_validate(claimed.retry_policy)
-    except ValueError:
-        return RetryPolicy()

@@ -52,12 +52,19 @@ class RunStore:
         lease: timedelta,
         notified: Sequence[RunKey],
         available: float,
+        of_workflows: bool = False,
     ) -> tuple[dict[RunKey, Claimed], set[int]]:
         """Claim these attempts; return those claimed, and the partitions of the others that have moved."""
 
         async def statement(conn: Connection) -> tuple[dict[RunKey, Claimed], set[int]]:
             claimed = await leases.claim(
-                conn, requested, owner=owner, lease=lease, notified=notified, available=available
+                conn,
+                requested,
+                owner=owner,
+                lease=lease,
+                notified=notified,
+                available=available,
+                of_workflows=of_workflows,
             )
             return claimed, await _moved(conn, requested, claimed)
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from tocsin import clock
 from tocsin.config.queues import own_kind
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import parse_run_id
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store.shards import Shard
 from tocsin.store.shards.wakeups import START_CHANNEL
 from tocsin_tasks.execution.attempts import Attempt, Attempts
@@ -56,7 +56,7 @@ class SlotGroup:
         self.dispatcher = Dispatcher(worker, runners)
         self.starts = StartShare()
         self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool
-        self._kind = kind
+        self.kind = kind
         self._queues = frozenset(queue for queue in worker.queues if own_kind(queue) == kind)
         self._paths = {shard.name: ShardPath(self, shard) for shard in self.settings.shards.shards}
         self.paths = list(self._paths.values())
@@ -92,7 +92,7 @@ class SlotGroup:
         """Return the channels of a shard to listen on, with their handlers."""
         path = self._paths[shard.name]
         handlers: dict[str, Callable[[str], None]] = {CANCEL_CHANNEL: path.heartbeat.cancel_notified}
-        if self._kind == WORKFLOW and self._queues:
+        if self.kind == WORKFLOW and self._queues:
             handlers[START_CHANNEL] = self._start_notified
         return handlers
 

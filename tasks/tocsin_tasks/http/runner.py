@@ -23,8 +23,7 @@ import msgspec
 
 from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
-from tocsin.model.job import RetryPolicy
-from tocsin.model.policy import Failure
+from tocsin.model.policy import Failure, may_retry
 from tocsin.model.polling import Polling
 from tocsin.model.secret_reference import texts_with_braces
 from tocsin.model.status import Reason
@@ -32,7 +31,7 @@ from tocsin.model.target_url import split_site
 from tocsin.model.task import HttpTask, Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
-from tocsin.store.attempts.leases import CACHED_TASK
+from tocsin.store.attempts.claimed_rows import CACHED_TASK
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt
@@ -59,7 +58,6 @@ from tocsin_tasks.http.response import Response, parse_retry_after
 from tocsin_tasks.http.target import Hop, Target, next_hop, target_at
 
 TOKEN_BYTES = 1_048_576  # limit for a response of a token endpoint
-_DEFAULT_ATTEMPTS = RetryPolicy().max_attempts
 
 
 class HttpRunner(Runner):
@@ -226,11 +224,8 @@ def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
 
 def _is_repeatable(claimed: Claimed) -> bool:
     """Return whether the request is a poll, or the retry policy allows another call after a broken connection."""
-    policy, number = claimed.retry_policy, claimed.lease.attempt - claimed.past_attempts
-    return claimed.poll_url is not None or (
-        number < policy.get("maxAttempts", _DEFAULT_ATTEMPTS)
-        and Reason.CONNECTION not in policy.get("noRetryOn", ())
-    )
+    failure = Failure(reason=Reason.CONNECTION)
+    return claimed.poll_url is not None or may_retry(claimed.policy, claimed.number, failure, claimed.elapsed)
 
 
 @contextmanager

@@ -33,10 +33,10 @@ from tocsin import clock, crash_points
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import own_run
+from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.workflows.streams import Chunk, Source
-from tocsin.store.workflows.workflow_tasks import is_unrepeatable
 from tocsin.workflows import codec, data, definitions, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import each

@@ -20,7 +20,6 @@ from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.next_attempt import first_event, retry_time
-from tocsin_tasks.execution.outcome import read_policy
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
 
@@ -46,7 +45,7 @@ def with_retry(workflow_task: WorkflowTask, claimed: Claimed, workflow: Executio
     is_cancelled = any(event.kind is Kind.CANCEL for event in workflow_task.unread)
     if end is None or is_cancelled or not has_attempts(claimed.task["workflow"]):
         return workflow_task
-    policy = read_policy(claimed)
+    policy = claimed.policy
     at = retry_time(end, workflow, policy, now=clock.now(), elapsed=claimed.elapsed, chance=random.random())
     if at is None:
         return workflow_task

@@ -22,10 +22,11 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from tocsin import clock
-from tocsin.config.task_kinds import ACTIVITY
 from tocsin.ids import own_run
+from tocsin.model.policy import is_unrepeatable
+from tocsin.model.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Ending, Lease
-from tocsin.store.workflows.workflow_tasks import ChildRun, is_unrepeatable
+from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
 from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.history import Event, Kind, gives_up

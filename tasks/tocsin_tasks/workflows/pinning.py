@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.config.queues import app_release
 from tocsin.config.settings import Settings
-from tocsin.config.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.celery_task import is_step_of_canvas
 from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Release, Releases, Values, Work
+from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.cluster import releases
 from tocsin.store.shards import connect

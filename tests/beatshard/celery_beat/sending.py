@@ -46,8 +46,8 @@ def claimed(age: float, task: dict[str, Any] | None = None, **rule: Any) -> Clai
         blocks_others=False,
         cancel_requested=False,
         lateness=age,
-        beat_app="team",
-        catch_up={**RULE, **rule},
+        job={**RULE, **rule, "labels": {"source": "beat", "app": "team"}},
+        is_scheduled=True,
     )
 
 

@@ -57,7 +57,7 @@ def test_mode_of_the_job_decides(mode: str, ages: list[int]) -> None:
 def test_manual_run_is_always_sent() -> None:
     old = claimed(90)
     assert not MissedTimes().has(
-        Claimed(**{name: getattr(old, name) for name in old.__slots__} | {"catch_up": None}), NOW
+        Claimed(**{name: getattr(old, name) for name in old.__slots__} | {"is_scheduled": False}), NOW
     )
 
 
@@ -67,7 +67,8 @@ def test_memory_alarm_multiplies_no_task(
     runner = CeleryRunner(Settings(broker_url=rabbitmq_vhost, database_url=database_url))
 
     def attempt(age: float) -> Reason | None:
-        run = replace(claimed(age, {"name": "team.tick", "queue": "team"}), beat_app=None)
+        run = claimed(age, {"name": "team.tick", "queue": "team"})
+        run = replace(run, job=run.job | {"labels": {}})
         deadline = clock.monotonic() + PATIENCE
         outcome = asyncio.run(runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline)))
         return outcome.failure.reason if isinstance(outcome, Failed) else None

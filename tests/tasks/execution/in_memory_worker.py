@@ -94,6 +94,7 @@ class MemoryStore:
         lease: timedelta,
         notified: Sequence[RunKey],
         available: float,
+        of_workflows: bool,
     ) -> tuple[dict[RunKey, Claimed], set[int]]:
         self._database.answer()
         claimed = {}

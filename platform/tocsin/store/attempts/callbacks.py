@@ -24,7 +24,7 @@ from sqlalchemy import and_, func, select
 
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
-from tocsin.model.policy import ActivityRetryPolicy, Failure, decide_retry
+from tocsin.model.policy import Failure, decide_retry, read_policy
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.attempts import results, sql
 from tocsin.store.attempts.records import Ending, Lease, Result
@@ -160,7 +160,7 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
 def _result(lease: Lease, row: Any, report: Report) -> Result:
     ending, delay = Ending.SUCCEEDED, timedelta(0)
     if not report.succeeded:
-        policy = ActivityRetryPolicy.model_validate(row.policy or {})
+        policy = read_policy(row.policy)
         failure = Failure(reason=Reason.REPORTED, http_status=row.http_status)
         draw, elapsed = random.random(), float(row.elapsed or 0)
         retry = (

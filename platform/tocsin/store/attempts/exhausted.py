@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from math import inf
-
 from msgspec.structs import replace
 
+from tocsin.model.policy import allows_attempt
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.shards.async_connections import Connection, session_settings
@@ -15,10 +14,8 @@ from tocsin.store.transitions import attempts
 
 def is_exhausted(claimed: Claimed) -> bool:
     """Return whether the claim would begin an attempt that the job's retry policy does not allow."""
-    number = claimed.lease.attempt - claimed.past_attempts
     has_begun = claimed.poll_url is not None or claimed.passed_on_seconds > 0
-    is_late = number > 1 and claimed.elapsed >= (claimed.retry_policy.get("totalSec") or inf)
-    return (is_late or number > claimed.retry_policy.get("maxAttempts", number)) and not has_begun
+    return not (has_begun or allows_attempt(claimed.policy, claimed.number, claimed.elapsed))
 
 
 async def with_last_failure(conn: Connection, claimed: Claimed) -> Claimed:

@@ -10,7 +10,6 @@ import json
 from collections.abc import Sequence
 from contextlib import nullcontext
 from datetime import timedelta
-from functools import lru_cache
 from math import inf
 from typing import Any
 
@@ -18,22 +17,20 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from tocsin.clock import to_micros
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import exhausted, overdue, task_patches, task_times
+from tocsin.store.attempts import exhausted, overdue, task_patches, task_times, workflow_facts
+from tocsin.store.attempts.claimed_rows import begun_task, claimed_of, job_task
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
     Connection,
-    decode_json,
     execute_long,
     session_settings,
 )
 from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.transitions import attempts, details, queueing
-from tocsin.workflows.exact_json import task_from_text, task_with_body
 
 # A pipeline takes one statement at a time, and has no BEGIN, which SET LOCAL needs.
 _QUICK_CLAIM = "SELECT " + ", ".join(
@@ -49,8 +46,7 @@ JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.sch
 WHERE ON_DAYS(r.scheduled_at)
 """
 
-CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
-
+CLAIM_WORKFLOWS = f"{attempts.CLAIM}, {workflow_facts.COLUMNS}"
 
 # Time after its deadline in which an attempt may still report its timeout.
 DEADLINE_GRACE = timedelta(seconds=5)
@@ -64,6 +60,7 @@ async def claim(
     lease: timedelta,
     notified: Sequence[RunKey] = (),
     available: float = inf,
+    of_workflows: bool = False,
 ) -> dict[RunKey, Claimed]:
     """Claim these attempts if their runs are queued at that attempt.
 
@@ -71,6 +68,7 @@ async def claim(
     possibly before a node has sent them. A batch of only such runs commits asynchronously, because a claim that is
     lost in a crash only repeats a workflow task. Any later commit makes the claim durable, so it is durable before an
     unrepeatable activity starts. `available` is the number of seconds for which the worker has been available.
+    `of_workflows`: the runs are probably workflows or activities; see `workflow_facts`.
     """
     arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
     days = days_of(requested)
@@ -80,95 +78,35 @@ async def claim(
             if len(notified) == len(requested):
                 await conn.execute(_QUICK_CLAIM.encode())
             await conn.execute(days.bind(queueing.SEND_NOTIFIED), key_arguments(notified))
-        cursor = await execute_long(conn, days.bind(attempts.CLAIM), arguments, named_rows=True)
+        statement = days.bind(CLAIM_WORKFLOWS if of_workflows else attempts.CLAIM)
+        cursor = await execute_long(conn, statement, arguments, named_rows=True)
+    rows: list[Any] = await cursor.fetchall()
+    facts: dict[RunKey, Any] = {}
+    if not of_workflows and (keys := [requested[row.n - 1].key for row in rows if row.is_of_workflow]):
+        facts = await workflow_facts.read(conn, keys)
     claimed_runs: dict[RunKey, Claimed] = {}
     late, with_times = [], []
-    rows: list[Any] = await cursor.fetchall()
     for row in rows:
-        claimed = _claimed(row, requested)
-        if claimed.lease.attempt > 1 and row.of_job is None and exhausted.is_exhausted(claimed):
+        held = requested[row.n - 1]
+        claimed = claimed_of(row, held, row if of_workflows else facts.get(held.key))
+        has_begun_task = begun_task(row, held) is not None
+        if held.attempt > 1 and not claimed.is_step and exhausted.is_exhausted(claimed):
             claimed = await exhausted.with_last_failure(conn, claimed)
-        if row.task_patches and not (row.poll_url or row.begun_task or claimed.last_failure):
-            job_task = task_with_body(_task_of(row.task), row.json_body)
-            claimed = await task_patches.with_patches(conn, claimed, job_task, row.task_patches)
-        claimed_runs[key := claimed.lease.key] = claimed
-        is_late = row.lateness > available and row.is_scheduled and not row.late_on_purpose
-        if is_late and claimed.is_first and not row.has_messages:
-            late.append(key)
-        task_text = str(claimed.task) if row.changed_task or row.begun_task else row.task
-        if task_times.needs_job(claimed, task_text, is_step=row.of_job is not None):
+        if row.task_patches and not (row.poll_url or has_begun_task or claimed.last_failure):
+            claimed = await task_patches.with_patches(conn, claimed, job_task(row), row.task_patches)
+        claimed_runs[held.key] = claimed
+        is_late = claimed.lateness > available and claimed.is_scheduled and not claimed.late_on_purpose
+        if is_late and claimed.is_first and not claimed.has_messages:
+            late.append(held.key)
+        if task_times.needs_job(
+            claimed, str(claimed.task) if row.changed_task or has_begun_task else row.task
+        ):
             with_times.append(claimed)
     if with_times:
         claimed_runs |= await task_times.with_times(conn, with_times)
     for key in await overdue.mark_missed(conn, late, available) if late else ():
         claimed_runs[key] = replace(claimed_runs[key], is_missed=True)
     return claimed_runs
-
-
-def _claimed(row: Any, requested: Sequence[Lease]) -> Claimed:
-    """Convert a row of CLAIM."""
-    own_task = row.changed_task or row.begun_task
-    task = own_task or task_with_body(_task_of(row.task), row.json_body)
-    lease = requested[row.n - 1]
-    if row.of_job is not None or row.on_request or WORKFLOW in task:
-        # A detached child that must wait for its parent locks it as well, so that it does not miss the resume.
-        workflow = RunKey(row.of_job, to_micros(row.of_scheduled_at)) if row.is_awaited or row.hold else None
-        lease = replace(lease, of=workflow, is_workflow=WORKFLOW in task, on_request=row.on_request)
-    return Claimed(
-        lease=lease,
-        job_name=row.name,
-        task=task,
-        task_text="" if own_task or row.json_body is not None or len(row.task) > CACHED_TASK else row.task,
-        retry_policy=_policy_of(row.retry_policy),
-        timeout=row.timeout_us / 1e6 if row.poll_left is None else max(0.0, row.poll_left),
-        blocks_others=row.blocks_others,
-        cancel_requested=row.cancel_requested,
-        lateness=row.lateness,
-        start_delay=row.start_delay,
-        owner=row.owner,
-        time_zone=row.time_zone,
-        namespace=row.namespace,
-        elapsed=row.elapsed,
-        past_attempts=row.past_attempts,
-        poll_url=row.poll_url,
-        sent_secrets=row.sent_secrets,
-        deaths=row.deaths,
-        is_poison=row.attempt_age is None,
-        passed_on_seconds=row.attempt_age or 0.0,
-        own_pool=row.own_pool,
-        pool=row.own_pool or row.pool,
-        release=row.release,
-        is_pinned=bool(row.is_pinned),
-        beat_app=row.beat_app,
-        catch_up=row.catch_up,
-        stands_for=row.stands_for,
-        upstreams=row.upstreams,
-        repeats=row.repeats or 0,
-        late_on_purpose=row.late_on_purpose,
-        skips_overlap=row.skips_overlap,
-        next_run_in=row.next_run_in,
-        has_messages=row.has_messages,
-        hold=row.hold,
-        is_workflow_job=row.is_workflow_job,
-        is_sent=bool(row.is_sent),
-        start_key=row.start_key,
-        first_run_id=row.first_run_id,
-    )
-
-
-def _task_of(text: str) -> dict[str, Any]:
-    """Return a task; runs of the same job share it, so it must not be changed."""
-    return _cached_task(text) if len(text) <= CACHED_TASK else _cached_task.__wrapped__(text)
-
-
-@lru_cache(1000)
-def _cached_task(text: str) -> dict[str, Any]:
-    return task_from_text(decode_json(text))
-
-
-@lru_cache(1000)
-def _policy_of(text: str) -> Any:
-    return decode_json(text)
 
 
 async def start_poison_run(conn: Connection, lease: Lease) -> bool:

@@ -1,4 +1,4 @@
-"""Reaping: runs with an expired lease are queued again or failed; stuck runs are restarted.
+"""Reaping: runs with an expired lease continue as `model/policy.py` decides; stuck runs are restarted.
 
 Leases expire by the database's clock. The update is conditional on the lease token that was read, so a heartbeat in
 between wins. Jobs with an overlap policy are locked before their runs, as in `results.finish`.
@@ -15,8 +15,10 @@ from uuid import UUID
 from psycopg import Connection
 
 from tocsin.clock import to_micros
-from tocsin.config.task_kinds import OWN_QUEUES
 from tocsin.ids import RunKey, partition_of
+from tocsin.model.policy import ExpiredLease, Recovery, decide_recovery, read_policy
+from tocsin.model.status import NOT_STOPPED, REPLACED_ERROR, Reason, Suspension
+from tocsin.model.task_kinds import OWN_QUEUES, WORKFLOW
 from tocsin.store.attempts import sql
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.shards.arrays import array, key_arguments
@@ -71,7 +73,7 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE, since: datetime =
             conn.execute(sql.LOCK_JOBS, jobs)
         keys = [_key(run.job_id, run.scheduled_at) for run in batch]
         arguments = key_arguments(keys) | {"tokens": [run.lease_token for run in batch], "now": args["now"]}
-        for run in named_rows(conn, Days.of_keys(keys).bind(attempts.REAP), arguments):
+        for run in _recover(conn, Days.of_keys(keys), arguments):
             if run.status == "queued":
                 result.runs.append(queued_run(run))
             else:
@@ -80,6 +82,57 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE, since: datetime =
             result.released = conn.execute(RELEASE_OF_JOBS, jobs).rowcount
         result.has_more = bool(later and (result.runs or result.ended))
     return result
+
+
+def _recover(conn: Connection, days: Days, arguments: dict[str, Any]) -> list[Any]:
+    """Lock the runs, and write what their policies decide; return the rows of `attempts.REAP`."""
+    if not (runs := named_rows(conn, days.bind(sql.LOCK_EXPIRED), arguments)):
+        return []
+    verdicts = [_verdict(run, arguments["now"]) for run in runs]
+    columns = {name: [verdict[name] for verdict in verdicts] for name in verdicts[0]}
+    keys = key_arguments([_key(run.job_id, run.scheduled_at) for run in runs])
+    return named_rows(conn, days.bind(attempts.REAP), keys | columns | {"now": arguments["now"]})
+
+
+def _verdict(run: Any, now: datetime) -> dict[str, Any]:
+    """Return the values for `attempts.REAP`."""
+    is_sent = bool(run.reports_start) and run.suspension == Suspension.CALLBACK
+    # The next worker finds out whether the message of such an attempt is lost.
+    is_unreported = is_sent and run.begun_attempt != run.attempt
+    has_started = run.attempt_started_at is not None
+    lease = ExpiredLease(
+        kind=run.task_kind,
+        reason=Reason.TIMEOUT if run.deadline_at and run.deadline_at <= now else Reason.LEASE_EXPIRED,
+        attempt=run.attempt - (run.past_attempts or 0),
+        elapsed=(now - (run.started_at or now)).total_seconds(),
+        cancel_requested=run.cancel_requested,
+        has_begun=has_started and not is_unreported,
+        is_polling=run.poll_url is not None,
+        deaths=(run.deaths or 0) + has_started if run.task_kind == WORKFLOW else None,
+    )
+    recovery = decide_recovery(read_policy(run.retry_policy), lease)
+    reason, error = lease.reason, _error(run, lease.reason)
+    if recovery is Recovery.CANCEL:
+        reason, error = (
+            (Reason.REPLACED, REPLACED_ERROR) if run.reason == Reason.REPLACED else (Reason.CANCELLED, error)
+        )
+    return {
+        "recoveries": recovery.value,
+        "reasons": reason.value,
+        "errors": error,
+        "kinds": run.next_kind if recovery is Recovery.RETRY else run.task_kind,
+        "deaths": lease.deaths,
+        "sent_tokens": run.lease_token if is_sent else run.sent_token,
+        "sent_attempts": run.attempt if is_unreported else run.sent_attempt,
+    }
+
+
+def _error(run: Any, reason: Reason) -> str:
+    if run.suspension == Suspension.CALLBACK:
+        return f"the target did not call back within the timeout; {NOT_STOPPED}"
+    if reason is Reason.TIMEOUT:
+        return "the attempt exceeded its deadline and its worker did not report it"
+    return f"the worker {run.lease_owner or '?'} stopped renewing its lease"
 
 
 def unclaimed(conn: Connection, owned: Owned, *, older_than: float) -> list[RunKey]:

@@ -11,6 +11,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from tocsin.ids import RunKey
+from tocsin.model.job import RetryPolicy
+from tocsin.model.policy import read_policy
 from tocsin.model.status import Reason, Suspension
 from tocsin.model.template import RunValues
 from tocsin.store.runs.output import Output, result_limit
@@ -53,8 +55,10 @@ class Claimed(Struct, frozen=True, kw_only=True):
     pool: str = "default"  # that executes the run
     release: str | None = None  # whose workers must execute this workflow or activity
     is_pinned: bool = False  # one of them has accepted the workflow
-    beat_app: str | None = None  # Celery app from whose schedule the job comes
-    catch_up: dict[str, Any] | None = None  # `schedule` and `catchUp` of the job of a scheduled Celery task
+    # `schedule`, `catchUp` and `labels` of the job, for kinds with `reads_job`; shared as well.
+    job: dict[str, Any] = {}
+    is_scheduled: bool = False  # by its job's schedule, and not redriven
+    is_step: bool = False  # a workflow has created this run
     schedule: dict[str, Any] | None = None  # the job's, if the task may use a variable of its period
     is_missed: bool = False  # its pool had no worker, and its catch-up policy skips it
     last_failure: Result | None = None  # ends the run instead of this attempt; see `exhausted`
@@ -76,9 +80,25 @@ class Claimed(Struct, frozen=True, kw_only=True):
     first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/identity`
 
     @property
+    def policy(self) -> RetryPolicy:
+        """Retry policy of the job or step."""
+        return read_policy(self.retry_policy)
+
+    @property
+    def number(self) -> int:
+        """Number of this attempt for the retry policy, which begins anew with a redrive."""
+        return self.lease.attempt - self.past_attempts
+
+    @property
     def scheduled_at(self) -> datetime:
         """Scheduled time that the target is told."""
         return self.stands_for or self.lease.key.scheduled_at
+
+    @property
+    def beat_app(self) -> str | None:
+        """Celery app from whose schedule the job comes."""
+        labels = self.job.get("labels") or {}
+        return labels.get("app") if labels.get("source") == "beat" else None
 
     def template_values(self) -> RunValues:
         """Return the template variables of this attempt."""

@@ -47,6 +47,21 @@ WHERE r.partition_id = ANY(%(partitions)s) AND r.status = 'running' AND r.lease_
 ORDER BY r.lease_expires_at LIMIT %(limit)s
 """
 
+# Index: runs_pkey of the scheduled days, jobs_pkey. Locks the runs whose lease with this token is still expired.
+LOCK_EXPIRED = """
+SELECT r.job_id, r.scheduled_at, r.task_kind, r.attempt, r.past_attempts, r.cancel_requested, r.reason, r.deaths,
+       r.suspension, r.lease_owner, r.lease_token, r.started_at, r.attempt_started_at, r.deadline_at, r.poll_url,
+       r.begun_attempt, r.sent_attempt, r.sent_token, r.own ? 'reportsStart' AS reports_start,
+       coalesce(r.own, j.definition) -> 'retryPolicy' AS retry_policy,
+       CASE WHEN r.own IS NULL AND r.changed_task IS NULL THEN j.task_kind ELSE r.task_kind END AS next_kind
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
+     AS k (partition_id, job_id, scheduled_at, lease_token)
+JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
+WHERE ON_DAYS(r.scheduled_at) AND r.lease_token = k.lease_token AND r.lease_expires_at < %(now)s
+FOR UPDATE OF r SKIP LOCKED
+"""
+
 # Index: runs_queued. Cost: all runs that have been queued for `age`, so the firing thread does not execute it.
 UNCLAIMED = """
 SELECT job_id, scheduled_at FROM live_runs

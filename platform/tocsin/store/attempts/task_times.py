@@ -26,13 +26,13 @@ JOIN jobs j USING (partition_id, job_id)
 """
 
 
-def needs_job(claimed: Claimed, task_text: str, *, is_step: bool) -> bool:
+def needs_job(claimed: Claimed, task_text: str) -> bool:
     """Return whether the claim must pass through `with_times`."""
     if "{{" not in task_text:
         return False
     if "http" in claimed.task:
         return any(name in task_text for name in PERIOD_NAMES)
-    is_of_job = claimed.is_workflow_job if claimed.lease.is_workflow else not is_step
+    is_of_job = claimed.is_workflow_job if claimed.lease.is_workflow else not claimed.is_step
     return is_of_job and claimed.beat_app is None and ANY_NAME.search(task_text) is not None
 
 

@@ -15,10 +15,10 @@ from uuid import UUID
 
 import psycopg
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import partition_of
 from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store.concurrency.sql import IS_ACTIVE
 from tocsin.store.edits import stopping
 from tocsin.store.jobs.next_trigger import has_overlap_policy

@@ -19,9 +19,9 @@ from uuid import UUID
 from sqlalchemy import Connection, SmallInteger, Text, cast, exists, func, select, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
 
-from tocsin.config.task_kinds import JOB_KINDS
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
+from tocsin.model.task_kinds import JOB_KINDS
 from tocsin.store.jobs.records import Job, job_of, select_jobs
 from tocsin.store.schema.tables import jobs, workflow_jobs
 from tocsin.store.shards import ShardMap

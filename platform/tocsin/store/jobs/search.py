@@ -17,9 +17,9 @@ from uuid import UUID
 
 from sqlalchemy import Connection, Text, cast, exists, func, null, or_, select, text
 
-from tocsin.config.task_kinds import JOB_KINDS
 from tocsin.ids import partition_of
 from tocsin.model.status import TriggerKind
+from tocsin.model.task_kinds import JOB_KINDS
 from tocsin.store.jobs.listing import (
     IS_IMPLICIT,
     JobFilter,

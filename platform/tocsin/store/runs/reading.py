@@ -21,11 +21,11 @@ from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, exists,
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, LIVE, REASONS_WITH_TRACEBACK, RunStatus, TriggerKind
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.run_sql.accounts import maintenance_since, maintenance_sql
 from tocsin.store.run_sql.held_runs import HELD_UNTIL, HELD_UNTIL_SQL

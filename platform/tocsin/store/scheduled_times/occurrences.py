@@ -18,7 +18,6 @@ from typing import Any
 from sqlalchemy import Connection, and_, case, func, or_, select
 
 from tocsin import schedules
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, format_job_id, run_id
 from tocsin.model import time_facts
@@ -26,6 +25,7 @@ from tocsin.model.account import Window, account_of
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.run_sql import accounts, related_runs

@@ -11,92 +11,64 @@ every running run with every key.
 """
 
 from tocsin.model.job import CatchUpPolicy
-from tocsin.model.kubernetes_task import OVERTIME_SECONDS
 from tocsin.model.polling import LAST_POLL_SECONDS
-from tocsin.model.status import NOT_STOPPED
+from tocsin.model.status import REPLACED_ERROR
+from tocsin.model.task_kinds import sql_list
+from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
+from tocsin.store.run_sql.held_runs import hold_of
 from tocsin.store.run_sql.routing import POOL
 from tocsin.store.transitions import previous_release
 
 # Whether a newer run has asked the running run `r` to end (`cancellation.REPLACE`), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
-_REPLACED = "'replaced by a newer run of the job'"
-# Time after the timeout in which the work of the claimed run `r` is stopped. The task of a workflow is stored without defaults.
-_KIND = "CASE WHEN r.own IS NULL THEN a.task_kind ELSE r.task_kind END"
-_STOP_GRACE = f"""coalesce((coalesce(r.own -> 'task', a.task) -> {_KIND} ->> 'stopGraceSec')::float8,
-    CASE WHEN {_KIND} = 'kubernetes' THEN {OVERTIME_SECONDS} + 60
-         WHEN {_KIND} IN ('command', 'docker', 'function') THEN 10 ELSE 0 END) * interval '1 second'"""
+_REPLACED = f"'{REPLACED_ERROR}'"
 
+# Index: attempts_pkey. A run that has lost two workers is not marked as started: its worker does that when it begins
+# (START_POISON_RUN). A resumed attempt keeps its start, so each worker knows how long the attempt has been passed on.
+_ATTEMPT_START = """CASE WHEN r.poll_url IS NOT NULL THEN r.attempt_started_at
+    WHEN coalesce(r.deaths, CASE WHEN r.attempt < 3 THEN 0 ELSE (
+        SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
+        AND l.scheduled_at = r.scheduled_at AND ON_DAYS(l.scheduled_at) AND l.reason = 'lease_expired') END) < 2
+    THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END"""
+_DEADLINE = f"""greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END, least(
+    coalesce(r.poll_until, c.now + {time_limits.timeout("j")} + {time_limits.stop_grace("j")}),
+    coalesce(r.started_at, c.now) + {time_limits.total("j")} + {time_limits.stop_grace("j")}))"""
+# Index: triggers_job.
+_NEXT_RUN_IN = """CASE WHEN j.overlap = 'skip' AND r.upstreams IS NULL THEN (
+    SELECT date_part('epoch', t.fire_at - c.now) FROM triggers t
+    WHERE t.partition_id = r.partition_id AND t.job_id = r.job_id AND t.kind = 'schedule' LIMIT 1) END"""
+_JOB_FIELDS = f"""CASE WHEN j.task_kind IN ({sql_list(lambda kind: kind.reads_job)}) THEN jsonb_build_object(
+    'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp', 'labels', j.labels)::text END"""
 
-def _hold_of(run: str) -> str:
-    """Return a query for the unread `pause` or `cancel` of the workflow that has created a run. Index: workflow_inbox_pkey."""
-    workflow = f"coalesce({run}.own -> 'of', {run}.own -> 'parent')"
-    return f"""SELECT max(i.kind) FROM workflow_inbox i WHERE i.partition_id = {run}.partition_id AND i.kind IN ('cancel', 'pause')
-        AND i.job_id = ({workflow} ->> 'job')::uuid AND i.scheduled_at = ({workflow} ->> 'at')::timestamptz"""
-
-
-# Index: jobs_pkey, runs_pkey of the scheduled days, triggers_job. Cost: two probes and one new row version per run.
+# Index: jobs_pkey, runs_pkey of the scheduled days. Cost: two probes and one new row version per run.
 # A claim whose commit was not acknowledged is repeated with the same token, and matches its own rows.
-# A run that has lost two workers is not marked as started: its worker does that when it begins (START_POISON_RUN). A resumed
-# attempt keeps the start time of the previous worker, so each worker knows how long the attempt has been passed on.
+# `attempts/claimed_rows.py` interprets the result.
 CLAIM = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALIZED (
-    SELECT a.*, j.name, j.timeout_us, j.owner, j.namespace, j.gate, j.overlap = 'skip' AS skips_overlap,
-           j.definition -> 'task' AS task, j.definition -> 'retryPolicy' AS retry,
-           CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
-           j.definition -> 'schedule' ->> 'timeZone' AS zone,
-           CASE WHEN j.task_kind = 'celery' THEN jsonb_build_object(
-               'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp') END AS catch_up,
-           CASE WHEN j.task_kind = 'celery' AND j.labels ->> 'source' = 'beat' THEN j.labels ->> 'app' END AS beat_app, j.pool, j.task_kind
+    SELECT a.*, j.name, j.namespace, j.owner, j.pool, j.task_kind, j.timeout_us, j.gate, j.overlap, j.definition,
+           CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body, {_JOB_FIELDS} AS job
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
     ORDER BY a.partition_id, a.job_id, a.scheduled_at
 )
-UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.token,
-       lease_expires_at = c.now + least(%(lease)s, (r.own #>> '{{task,activity,leaseSec}}')::float8 * interval '1 second'),
-       started_at = coalesce(r.started_at, c.now),
-       attempt_started_at = CASE
-           WHEN r.poll_url IS NOT NULL THEN r.attempt_started_at
-           WHEN coalesce(r.deaths, CASE WHEN r.attempt < 3 THEN 0 ELSE (
-               SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
-               AND l.scheduled_at = r.scheduled_at AND ON_DAYS(l.scheduled_at) AND l.reason = 'lease_expired') END) < 2
-               THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END,
-       reason = NULL, error = NULL, traceback = NULL, http_status = NULL, suspension = NULL,
-       deadline_at = greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END,
-                     least(coalesce(r.poll_until, c.now + {_STOP_GRACE} + coalesce(
-                               (r.own ->> 'timeoutSec')::float8 * interval '1 second', a.timeout_us * interval '1 microsecond')),
-                           coalesce(r.started_at, c.now) + {_STOP_GRACE} + (coalesce(r.own -> 'retryPolicy', a.retry) ->> 'totalSec')::float8 * interval '1 second'))
-FROM asked a, clock c
-WHERE r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
-  AND ON_DAYS(r.scheduled_at) AND r.attempt = a.attempt
-  AND (r.status = 'queued' OR r.lease_token = a.token)
-RETURNING a.n, a.name, coalesce(r.own ->> 'owner', a.owner) AS owner, a.namespace, a.zone AS time_zone, a.json_body, a.skips_overlap, a.beat_app, a.pool,
-          CASE WHEN a.skips_overlap AND r.upstreams IS NULL THEN coalesce((
-              SELECT date_part('epoch', t.fire_at - c.now) FROM triggers t
-              WHERE t.partition_id = r.partition_id AND t.job_id = r.job_id AND t.kind = 'schedule' LIMIT 1), 0) ELSE 0 END AS next_run_in,
-          coalesce(r.own -> 'task', a.task)::text AS task, coalesce(r.own -> 'retryPolicy', a.retry)::text AS retry_policy,
-          coalesce(((r.own ->> 'timeoutSec')::float8 * 1000000)::int8, a.timeout_us) AS timeout_us,
-          r.limited OR a.gate IS NOT NULL OR coalesce(r.own ? 'gate', false) AS blocks_others, r.cancel_requested,
-          date_part('epoch', r.started_at - r.scheduled_at) AS lateness, date_part('epoch', c.now - r.started_at) AS elapsed,
-          date_part('epoch', c.now - r.attempt_started_at) AS attempt_age, date_part('epoch', c.now - {DUE_AT}) AS start_delay,
-          coalesce(r.past_attempts, 0) AS past_attempts, coalesce(r.deaths, 0) AS deaths,
-          r.sent_secrets, r.poll_url, extract(epoch FROM r.poll_until - c.now)::float8 AS poll_left, r.own ->> 'pool' AS own_pool,
-          (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'job')::uuid AS of_job, r.own ? 'of' AS is_awaited,
-          (coalesce(r.own -> 'of', r.own -> 'parent') ->> 'at')::timestamptz AS of_scheduled_at,
-          CASE WHEN r.origin = 'schedule' AND r.past_attempts IS NULL THEN a.catch_up END AS catch_up, coalesce(r.kept_time, r.stands_for) AS stands_for, r.repeats,
-          r.origin IN ('manual', 'rerun') AS on_request, r.origin = 'schedule' AND r.past_attempts IS NULL AS is_scheduled,
-          {IS_LATE_ON_PURPOSE} AS late_on_purpose,
-          CASE WHEN (r.begun_task ->> 'attempt')::int4 = r.attempt THEN r.begun_task -> 'task' END AS begun_task,
-          r.upstreams, r.changed_task, r.task_patches, r.release, r.is_pinned, r.own ->> 'runId' AS first_run_id, r.start_key,
-          r.sent_attempt = r.attempt AS is_sent,
-          r.task_kind = 'workflow' AND r.own IS NULL AND r.start_key IS NULL AND NOT EXISTS (
-              SELECT FROM workflow_jobs w WHERE w.partition_id = r.partition_id AND w.job_id = r.job_id
-              AND w.sort <> 'job' OFFSET 0) AS is_workflow_job,
-          r.task_kind = 'workflow' AND EXISTS (
-              SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
-              AND i.scheduled_at = r.scheduled_at OFFSET 0) AS has_messages,
-          CASE WHEN r.own IS NOT NULL THEN ({_hold_of("r")}) END AS hold
+UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = j.token,
+       lease_expires_at = c.now + least(%(lease)s, {time_limits.OWN_LEASE}), deadline_at = {_DEADLINE},
+       started_at = coalesce(r.started_at, c.now), attempt_started_at = {_ATTEMPT_START},
+       reason = NULL, error = NULL, traceback = NULL, http_status = NULL, suspension = NULL
+FROM asked j, clock c
+WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
+  AND ON_DAYS(r.scheduled_at) AND r.attempt = j.attempt AND (r.status = 'queued' OR r.lease_token = j.token)
+RETURNING j.n, j.name, j.namespace, j.owner, j.pool, j.timeout_us, j.gate, j.overlap, j.json_body, j.job,
+    j.definition #>> '{{schedule,timeZone}}' AS time_zone, j.definition ->> 'retryPolicy' AS retry_policy,
+    coalesce(r.own, j.definition) ->> 'task' AS task, (r.own - 'task')::text AS own,
+    r.origin, r.limited, r.cancel_requested, r.past_attempts, r.deaths, r.sent_secrets, r.sent_attempt, r.poll_url,
+    r.kept_time, r.stands_for, r.repeats, r.upstreams, r.begun_task, r.changed_task, r.task_patches, r.release,
+    r.is_pinned, r.start_key, {IS_LATE_ON_PURPOSE} AS late_on_purpose, {_NEXT_RUN_IN} AS next_run_in,
+    date_part('epoch', r.started_at - r.scheduled_at) AS lateness, date_part('epoch', c.now - r.started_at) AS elapsed,
+    date_part('epoch', c.now - r.attempt_started_at) AS attempt_age, date_part('epoch', c.now - {DUE_AT}) AS start_delay,
+    date_part('epoch', r.poll_until - c.now) AS poll_left, r.task_kind = 'workflow' OR r.own IS NOT NULL AS is_of_workflow
 """
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. Repeating it changes nothing.
@@ -171,7 +143,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     FROM held, clock c WHERE status = 'scheduled' AND ending = 'retry' ON CONFLICT DO NOTHING
 ), trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, CASE WHEN suspension = 'pause' AND ({_hold_of("held")}) IS DISTINCT FROM 'pause'
+    SELECT partition_id, CASE WHEN suspension = 'pause' AND ({hold_of("held")}) IS DISTINCT FROM 'pause'
                               THEN c.now ELSE c.now + delay END,
            job_id, scheduled_at, 'run', job_version, CASE ending WHEN 'retry' THEN attempt + 1 ELSE attempt END, false
     FROM held, clock c WHERE status = 'scheduled'
@@ -201,63 +173,40 @@ WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at
 RETURNING h.n, r.status, r.limited AS has_overlap_policy
 """
 
-# Index: runs_pkey of the scheduled day. An attempt past its deadline ended by the timeout; any other lost its worker.
-# An attempt that had not started, or whose Kubernetes Job another worker adopts, is queued again without counting.
-# So is one whose target has not reported its start: the next worker finds out whether the message is lost.
+# Index: runs_pkey of the scheduled days, jobs_pkey. Writes the decisions about runs that `attempts/sql.py` has locked.
 REAP = f"""
-WITH lost AS MATERIALIZED (
-    SELECT r.*, j.name, j.namespace, j.task_kind AS job_kind, {POOL} AS pool, (coalesce(r.own, j.definition) #>> '{{retryPolicy,maxAttempts}}')::int AS max_attempts,
-           coalesce(r.own, j.definition) #> '{{retryPolicy,noRetryOn}}' AS no_retry_on,
-           coalesce(r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second' <= %(now)s,
-                    false) AS spent,
-           w.why, w.is_sent, u.is_unbegun,
-           r.task_kind IN ('workflow', 'kubernetes') OR (r.poll_url IS NOT NULL AND w.why <> 'timeout') OR r.attempt_started_at IS NULL OR u.is_unbegun AS keeps_attempt
-    FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])
-         AS k (partition_id, job_id, scheduled_at, lease_token)
-    JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
-    CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
-    CROSS JOIN LATERAL (SELECT CASE WHEN r.deadline_at <= %(now)s THEN 'timeout' ELSE 'lease_expired' END AS why,
-                               (r.own ? 'reportsStart' AND r.suspension = 'callback') IS TRUE AS is_sent) w
-    CROSS JOIN LATERAL (SELECT w.is_sent AND r.begun_attempt IS DISTINCT FROM r.attempt AS is_unbegun) u
-    WHERE ON_DAYS(r.scheduled_at) AND r.lease_token = k.lease_token AND r.lease_expires_at < %(now)s
-    FOR UPDATE OF r SKIP LOCKED
-), verdict AS MATERIALIZED (
-    SELECT *, CASE WHEN cancel_requested THEN 'cancelled'
-                   WHEN task_kind = 'workflow' AND coalesce(deaths, 0) >= 9 AND attempt_started_at IS NOT NULL THEN 'failed'
-                   WHEN keeps_attempt THEN 'queued'
-                   WHEN attempt - coalesce(past_attempts, 0) < max_attempts AND NOT spent AND NOT coalesce(no_retry_on ? why, false) THEN 'queued'
-                   ELSE 'failed' END AS outcome,
-           CASE WHEN suspension = 'callback' THEN 'the target did not call back within the timeout; {NOT_STOPPED}'
-                    WHEN why = 'timeout' THEN 'the attempt exceeded its deadline and its worker did not report it'
-                    ELSE 'the worker ' || coalesce(lease_owner, '?') || ' stopped renewing its lease' END AS error_message
-    FROM lost
+WITH verdict AS MATERIALIZED (
+    SELECT r.*, v.* FROM unnest(
+        %(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(recoveries)s::text[],
+        %(reasons)s::text[], %(errors)s::text[], %(kinds)s::text[], %(deaths)s::int4[], %(sent_tokens)s::uuid[],
+        %(sent_attempts)s::int4[]
+    ) AS v (part, job, at, recovery, new_reason, new_error, kind, new_deaths, new_sent_token, new_sent_attempt)
+    CROSS JOIN LATERAL (
+        SELECT attempt, attempt_started_at, lease_owner, own IS NULL AS is_of_job FROM runs r
+        WHERE r.partition_id = v.part AND r.job_id = v.job AND r.scheduled_at = v.at AND ON_DAYS(r.scheduled_at) LIMIT 1) r
 ), history AS (
     INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, started_at, finished_at, lease_owner, reason, error)
-    SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, %(now)s, lease_owner, why, error_message
-    FROM verdict WHERE outcome = 'queued' AND NOT keeps_attempt ON CONFLICT DO NOTHING
+    SELECT part, job, at, attempt, attempt_started_at, %(now)s, lease_owner, new_reason, new_error
+    FROM verdict WHERE recovery = 'retry' ON CONFLICT DO NOTHING
 ), dead AS (
     INSERT INTO dead_runs (partition_id, job_id, scheduled_at, failed_at)
-    SELECT partition_id, job_id, scheduled_at, %(now)s FROM verdict WHERE outcome = 'failed' AND own IS NULL
+    SELECT part, job, at, %(now)s FROM verdict WHERE recovery = 'fail' AND is_of_job
     ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET failed_at = excluded.failed_at
 )
-UPDATE runs r SET status = v.outcome,
-    attempt = CASE WHEN v.outcome = 'queued' AND NOT v.keeps_attempt THEN v.attempt + 1 ELSE v.attempt END,
-    task_kind = CASE WHEN v.outcome = 'queued' AND NOT v.keeps_attempt AND v.own IS NULL AND v.changed_task IS NULL
-                     THEN v.job_kind ELSE v.task_kind END,
-    deaths = CASE WHEN v.task_kind = 'workflow' THEN coalesce(v.deaths, 0) + num_nonnulls(v.attempt_started_at) END,
-    poll_url = CASE WHEN v.keeps_attempt THEN r.poll_url END, poll_until = CASE WHEN v.keeps_attempt THEN r.poll_until END,
-    sent_secrets = CASE WHEN v.keeps_attempt THEN r.sent_secrets END,
-    sent_token = CASE WHEN v.is_sent THEN r.lease_token ELSE r.sent_token END,
-    sent_attempt = CASE WHEN v.is_unbegun THEN r.attempt ELSE r.sent_attempt END,
-    fired_at = CASE WHEN v.outcome = 'queued' THEN %(now)s ELSE r.fired_at END,
-    finished_at = CASE WHEN v.outcome <> 'queued' THEN %(now)s END,
-    reason = CASE WHEN v.outcome <> 'cancelled' THEN v.why WHEN r.reason = 'replaced' THEN r.reason ELSE 'cancelled' END,
-    error = CASE WHEN v.outcome = 'cancelled' AND r.reason = 'replaced' THEN {_REPLACED} ELSE v.error_message END,
-    lease_owner = CASE WHEN v.outcome = 'queued' THEN NULL ELSE r.lease_owner END,
+UPDATE runs r SET status = CASE v.recovery WHEN 'fail' THEN 'failed' WHEN 'cancel' THEN 'cancelled' ELSE 'queued' END,
+    attempt = r.attempt + (v.recovery = 'retry')::int, task_kind = v.kind, deaths = v.new_deaths,
+    reason = v.new_reason, error = v.new_error, sent_token = v.new_sent_token, sent_attempt = v.new_sent_attempt,
+    poll_url = CASE WHEN v.recovery = 'resume' THEN r.poll_url END,
+    poll_until = CASE WHEN v.recovery = 'resume' THEN r.poll_until END,
+    sent_secrets = CASE WHEN v.recovery = 'resume' THEN r.sent_secrets END,
+    fired_at = CASE WHEN v.recovery IN ('resume', 'retry') THEN %(now)s ELSE r.fired_at END,
+    finished_at = CASE WHEN v.recovery IN ('fail', 'cancel') THEN %(now)s END,
+    lease_owner = CASE WHEN v.recovery IN ('fail', 'cancel') THEN r.lease_owner END,
     lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, suspension = NULL
-FROM verdict v
-WHERE r.partition_id = v.partition_id AND r.job_id = v.job_id AND r.scheduled_at = v.scheduled_at AND ON_DAYS(r.scheduled_at)
-RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, v.name, r.status, v.namespace, v.pool
+FROM verdict v CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = v.part AND j.job_id = v.job LIMIT 1) j
+WHERE r.partition_id = v.part AND r.job_id = v.job AND r.scheduled_at = v.at AND ON_DAYS(r.scheduled_at)
+RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, r.status, j.namespace,
+          {POOL} AS pool
 """
 
 # Index: runs_pkey, attempts_pkey. Makes the previous attempt the run's current one again, under the present lease.
@@ -323,8 +272,7 @@ UPDATE runs r SET status = 'running', lease_token = %(token)s, sent_token = NULL
        begun_attempt = CASE WHEN %(has_begun)s THEN r.attempt END, progress_note = coalesce(%(note)s, r.progress_note),
        suspension = 'callback', lease_owner = {previous_release.CALLBACK_OWNER}, reason = NULL, error = NULL,
        (deadline_at, lease_expires_at) = (SELECT until, until FROM least(
-           clock_timestamp() + %(delay)s + coalesce((r.own ->> 'timeoutSec')::float8 * 1000000, j.timeout_us) * interval '1 microsecond',
-           r.started_at + (coalesce(r.own, j.definition) #>> '{{retryPolicy,totalSec}}')::float8 * interval '1 second') until)
+           clock_timestamp() + %(delay)s + {time_limits.timeout("j")}, r.started_at + {time_limits.total("j")}) until)
 FROM jobs j
 WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
   AND j.partition_id = r.partition_id AND j.job_id = r.job_id AND NOT r.cancel_requested

@@ -295,11 +295,11 @@ INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_ver
 SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, 1, limited FROM run
 """
 
-# Index: runs_pkey of the day. A Celery task that a scheduler class of the app has sent itself.
+# Index: runs_pkey of the day. A run that another scheduler has executed.
 RECORD_SENT = """
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, reason, error,
                   fired_at, started_at, attempt_started_at, finished_at)
-VALUES (%(partition)s, %(job)s, %(at)s, %(status)s, 'schedule', 1, %(version)s, %(tier)s, 'celery', %(reason)s, %(error)s,
+VALUES (%(partition)s, %(job)s, %(at)s, %(status)s, 'schedule', 1, %(version)s, %(tier)s, %(kind)s, %(reason)s, %(error)s,
         %(at)s, %(at)s, %(at)s, greatest(clock_timestamp(), %(at)s))
 """
 

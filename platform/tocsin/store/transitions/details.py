@@ -1,6 +1,7 @@
 """Statements that change a run and keep its status. Those of workers follow the rules of `attempts`."""
 
-from tocsin.config.task_kinds import OWN_QUEUES
+from tocsin.model.task_kinds import OWN_QUEUES
+from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.routing import POOL
 
 # Index: runs_pkey of the scheduled day. For a poison run, whose claim leaves the start time empty: if the worker dies, only
@@ -14,14 +15,13 @@ WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND attempt = %s A
 # beyond the deadline: a worker that hangs but still sends heartbeats cannot keep a run for ever. A run awaiting a callback
 # has its lease until the deadline, which a late heartbeat must not shorten. The CASE keeps the planner from taking
 # `IS NULL` for a rare condition, and comparing all runs of a new day with each key.
-HEARTBEAT = """
+HEARTBEAT = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[]) AS a (partition_id, job_id, scheduled_at, attempt, token)
     ORDER BY partition_id, job_id, scheduled_at
 )
-UPDATE runs r SET lease_expires_at = least(c.now + %(lease)s, r.deadline_at + %(grace)s,
-                                           c.now + (r.own #>> '{task,activity,leaseSec}')::float8 * interval '1 second')
+UPDATE runs r SET lease_expires_at = least(c.now + %(lease)s, r.deadline_at + %(grace)s, c.now + {time_limits.OWN_LEASE})
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = h.attempt
@@ -31,15 +31,14 @@ RETURNING r.job_id, r.scheduled_at, r.cancel_requested
 
 # Index: runs_pkey. An extension restarts the timeout, within the limit of all attempts. A run awaiting a callback has its
 # lease until the deadline.
-PROGRESS = """
+PROGRESS = f"""
 UPDATE runs r SET progress = coalesce(%(percent)s, r.progress), progress_note = coalesce(%(note)s, r.progress_note),
        deadline_at = CASE WHEN %(extend)s THEN e.until ELSE r.deadline_at END,
        lease_expires_at = CASE WHEN %(extend)s AND r.suspension = 'callback' THEN e.until
                                ELSE r.lease_expires_at END
 FROM jobs j CROSS JOIN LATERAL (
-    SELECT least(clock_timestamp() + coalesce((q.own ->> 'timeoutSec')::float8 * 1000000, j.timeout_us) * interval '1 microsecond',
-                 q.started_at + (coalesce(q.own, j.definition) #>> '{retryPolicy,totalSec}')::float8 * interval '1 second') AS until
-    FROM runs q WHERE q.partition_id = %(partition)s AND q.job_id = %(job)s AND q.scheduled_at = %(scheduled_at)s
+    SELECT least(clock_timestamp() + {time_limits.timeout("j")}, r.started_at + {time_limits.total("j")}) AS until
+    FROM runs r WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
 ) e
 WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
   AND j.partition_id = r.partition_id AND j.job_id = r.job_id AND r.lease_token = %(token)s

@@ -3,6 +3,7 @@
 Their days are those of `live_runs.days_of_jobs`.
 """
 
+from tocsin.model.task_kinds import sql_list
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.accounts import HAS_BEGUN
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
@@ -48,7 +49,7 @@ WITH {EDITS}, {LOCKED_RUNS}, begun AS (
     WHERE status = 'running' OR poll_url IS NOT NULL OR is_other_kind AND CASE
         WHEN was_workflow THEN EXISTS (SELECT FROM workflow_events x WHERE {_THAT_RUN})
                                OR EXISTS (SELECT FROM workflow_inbox x WHERE {SAME_RUN} AND kind = 'repair')
-        ELSE reason = 'handed_over' AND task_kind IN ('docker', 'kubernetes') END
+        ELSE reason = 'handed_over' AND task_kind IN ({sql_list(lambda kind: kind.is_adopted)}) END
 )
 UPDATE runs x SET begun_task = json_build_object('attempt', r.number, 'task', r.task::json) FROM begun r
 WHERE {_THAT_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.number

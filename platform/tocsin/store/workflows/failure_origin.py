@@ -7,14 +7,14 @@ from typing import Any
 
 from sqlalchemy import Connection, literal_column, select
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.ids import RunKey, own_run, parse_run_id
+from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import RunStatus
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs
 from tocsin.store.workflows import timeline
 from tocsin.store.workflows.sql import repair_policy
-from tocsin.store.workflows.workflow_tasks import is_unrepeatable
 
 _MAX_DEPTH = 5
 _MAX_SPANS = 500

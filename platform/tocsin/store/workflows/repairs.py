@@ -18,6 +18,7 @@ from sqlalchemy import Connection, literal_column, select, text
 from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
+from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import FINAL, Reason, RunStatus
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import run_condition
@@ -337,7 +338,7 @@ def _add_outcomes(
             call |= {"runId": str(child), "hasWork": prepare(conn, child, reason)}
         elif row is None:  # it belongs to an earlier run, or has never become a run
             call |= _final_failure(conn, call, recorded) if call.get("failed") else {}
-        elif row.started_at is not None and workflow_tasks.is_unrepeatable(row.retry_policy):
+        elif row.started_at is not None and is_unrepeatable(row.retry_policy):
             failure = _outcome(row) | {"error": f"{row.error} {_NOT_REPEATED}", "failed": True}
             call |= failure if row.status == RunStatus.FAILED else _INTERRUPTED
 
@@ -357,7 +358,7 @@ def _final_failure(conn: Connection, call: Call, recorded: dict[str, Any]) -> di
     columns: Any = select(literal_column(repair_policy("runs")).label("retry_policy"), runs.c.started_at)
     if (row := conn.execute(columns.where(run_condition(key))).first()) is None:
         return recorded
-    if not workflow_tasks.is_unrepeatable(row.retry_policy):
+    if not is_unrepeatable(row.retry_policy):
         return {}
     return recorded or (_INTERRUPTED if row.started_at is not None else {})
 

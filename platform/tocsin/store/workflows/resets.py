@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from psycopg.types.json import Jsonb
 from sqlalchemy import Connection, select, text
 
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition

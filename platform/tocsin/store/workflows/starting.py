@@ -14,12 +14,12 @@ from uuid import UUID
 from sqlalchemy import Connection, select, update
 
 from tocsin.config.queues import queue_name
-from tocsin.config.task_kinds import WORKFLOW
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.defaults import known_extras
 from tocsin.model.job import JobDocument
 from tocsin.model.status import FINAL, Overlap, RunStatus
+from tocsin.model.task_kinds import WORKFLOW
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import JobRef, creation, sql, workflow_id_locks

@@ -20,11 +20,11 @@ from typing import Any
 from sqlalchemy import Connection, text
 
 from tocsin.config.queues import own_kind, parse_queue
-from tocsin.config.task_kinds import APP_PREFIX, OWN_QUEUES
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
 from tocsin.model.status import Reason, RunStatus
+from tocsin.model.task_kinds import APP_PREFIX, OWN_QUEUES
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions

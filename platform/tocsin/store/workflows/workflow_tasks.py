@@ -22,7 +22,8 @@ from msgspec import Struct
 from tocsin.clock import to_micros
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
-from tocsin.model.status import Reason, RunStatus
+from tocsin.model.policy import is_unrepeatable
+from tocsin.model.status import RunStatus
 from tocsin.store.shards.arrays import array, key_arguments, to_text
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import END_CHANNEL, announce, notifications
@@ -45,11 +46,6 @@ class ChildRun(Struct, frozen=True, kw_only=True):
     definition: dict[str, Any]  # task, timeoutSec, retryPolicy and the other fields of `runs.own`
     token: UUID | None = None  # lease of this worker, which executes the run; None: it is queued
     attempt: int = 1  # next attempt; 2 if a worker died during the first one, before the run was stored
-
-
-def is_unrepeatable(retry_policy: dict[str, Any]) -> bool:
-    """Return whether the retry policy forbids another attempt after one whose outcome is unknown."""
-    return retry_policy.get("maxAttempts") == 1 or Reason.LEASE_EXPIRED in retry_policy.get("noRetryOn", ())
 
 
 class WorkflowTask(Struct, frozen=True, kw_only=True):

@@ -46,7 +46,8 @@ def fired(row: Any) -> Claimed:
     now = datetime.now(UTC)
     document = job(row, now).document()
     rule = {"schedule": document["schedule"], "catchUp": document["catchUp"]}
-    return replace(claimed_run(document["name"], now), task=document["task"], catch_up=rule, beat_app="team")
+    job = rule | {"labels": {"source": "beat", "app": "team"}}
+    return replace(claimed_run(document["name"], now), task=document["task"], job=job, is_scheduled=True)
 
 
 def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRunner, task: Any) -> None:
@@ -73,7 +74,7 @@ def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRu
         result = result_of(runner, run)
         assert (result.ending, reason in str(result.error)) == (Ending.CANCELLED, True), number
         assert len(received(app)) == 1
-    manual = replace(run, catch_up=None)
+    manual = replace(run, is_scheduled=False)
     assert result_of(runner, manual).ending == Ending.SUCCEEDED
 
 

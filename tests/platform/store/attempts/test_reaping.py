@@ -16,13 +16,13 @@ from tests.support.query_plans import nodes
 from tests.support.run_states import set_status
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
-from tocsin.store.attempts import leases, reaping
+from tocsin.store.attempts import leases, reaping, sql
 from tocsin.store.attempts.reaping import PAGE, ReapResult, reap
 from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import async_connections, connect
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.day_ranges import Days
-from tocsin.store.transitions import attempts, queueing
+from tocsin.store.transitions import queueing
 from tocsin.store.triggers import partitions
 
 
@@ -156,14 +156,14 @@ def test_heartbeat_between_the_look_and_the_update_wins(bench: Bench, database_u
     }
     assert (
         bench.conn.execute(
-            Days.of([scheduled_at]).bind(attempts.REAP), {**args, "now": bench.now()}
+            Days.of([scheduled_at]).bind(sql.LOCK_EXPIRED), {**args, "now": bench.now()}
         ).fetchall()
         == []
     )
     bench.conn.execute("UPDATE runs SET lease_expires_at = '2020-01-01', lease_token = gen_random_uuid()")
     assert (
         bench.conn.execute(
-            Days.of([scheduled_at]).bind(attempts.REAP), {**args, "now": bench.now()}
+            Days.of([scheduled_at]).bind(sql.LOCK_EXPIRED), {**args, "now": bench.now()}
         ).fetchall()
         == []
     )

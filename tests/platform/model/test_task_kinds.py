@@ -6,8 +6,8 @@ import runpy
 from pathlib import Path
 
 from tocsin.config.settings import Settings
-from tocsin.config.task_kinds import JOB_KINDS, slot_counts, worker_command
 from tocsin.model.task import KINDS
+from tocsin.model.task_kinds import JOB_KINDS, slot_counts, worker_command
 
 OPS = Path(__file__).parents[3] / "ops"
 
