@@ -46,8 +46,8 @@ def fired(row: Any) -> Claimed:
     now = datetime.now(UTC)
     document = job(row, now).document()
     rule = {"schedule": document["schedule"], "catchUp": document["catchUp"]}
-    job = rule | {"labels": {"source": "beat", "app": "team"}}
-    return replace(claimed_run(document["name"], now), task=document["task"], job=job, is_scheduled=True)
+    fields = rule | {"labels": {"source": "beat", "app": "team"}}
+    return replace(claimed_run(document["name"], now), task=document["task"], job=fields, is_scheduled=True)
 
 
 def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRunner, task: Any) -> None:
