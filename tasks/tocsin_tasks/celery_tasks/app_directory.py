@@ -35,7 +35,6 @@ from tocsin_tasks.celery_tasks import destinations
 log = logging.getLogger(__name__)
 _CACHE_SECONDS = 5.0
 _OUTAGE_CACHE_SECONDS = 60.0
-_APPS_UNKNOWN = "the Celery apps of the other workers are unknown, because the first shard is unavailable"
 DATABASE_ERRORS = (psycopg.Error, ShardUnavailableError)
 
 
@@ -83,16 +82,13 @@ class AppDirectory:
         return len(tasks)
 
     def check_message(self, team: str, options: Mapping[str, Any]) -> None:
-        """Raise ForeignAppError for the arguments of kombu's `publish`, or OtherWorkerError if that is unknown."""
+        """Raise ForeignAppError if these arguments of kombu's `publish` reach the app of other teams."""
         names = destinations.of_message(options) - self._destinations
         tasks = {str((options.get("headers") or {}).get("task", ""))} - self._tasks - {""}
         if not names and not tasks:
             return
-        if (registered := self._registered()) is None:
-            if tasks:
-                raise OtherWorkerError(_APPS_UNKNOWN)
-            return  # the app's own tasks must not depend on the first shard
-        apps = [app for app in registered if app.broker == self._broker]
+        # While the apps are unknown, `check` passes only the runs of this process's own team and app.
+        apps = [app for app in self._registered() or () if app.broker == self._broker]
         for app in apps:
             if team in app.teams:
                 names, tasks = names - app.destinations, tasks - app.tasks
@@ -121,7 +117,9 @@ class AppDirectory:
         if app and not is_own and (claimed.beat_app or any(other.name == app for other in registered or ())):
             raise self._needs(claimed, app)
         if registered is None:
-            raise OtherWorkerError(_APPS_UNKNOWN)
+            raise OtherWorkerError(
+                "the Celery apps of the other workers are unknown, because the first shard is unavailable"
+            )
         apps = [
             other for other in registered if other.pool == claimed.pool and claimed.namespace in other.teams
         ]

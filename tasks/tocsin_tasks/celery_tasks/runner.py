@@ -266,7 +266,7 @@ class CeleryRunner(Runner):
             app.set_current()
             renew_connections()
             return Succeeded(output=step.first_messages(app))
-        except (BrokerError, OtherWorkerError):
+        except BrokerError:
             raise
         except Exception as error:
             raise _AppError from error

@@ -109,6 +109,7 @@ def test_interrupted_detach_is_completed(
     database_url: str, conn: psycopg.Connection[Any], today: date
 ) -> None:
     yesterday = today - timedelta(days=1)
+    days.drop_before(conn, yesterday)  # the template may be from before midnight
     name = f"run_logs_{yesterday:%Y%m%d}"
     with connect(database_url, autocommit=False) as dump:
         dump.execute("SELECT FROM run_logs")
@@ -132,6 +133,7 @@ def test_detached_day_is_dropped_by_the_next_maintenance(
     database_url: str, conn: psycopg.Connection[Any], today: date
 ) -> None:
     yesterday = today - timedelta(days=1)
+    days.drop_before(conn, yesterday)  # the template may be from before midnight
     conn.execute("CREATE TABLE runs_20200101 (kept_by TEXT)")  # detached by an operator, as an archive
     with suppress(KeyboardInterrupt), _Dying.connect(libpq(database_url), autocommit=True) as node:
         days.drop_before(node, today)
