@@ -11,7 +11,16 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from tocsin.model.job import RetryPolicy
-from tocsin.model.policy import RETRY_AFTER_CAP, Failure, backoff, decide_retry
+from tocsin.model.policy import (
+    RETRY_AFTER_CAP,
+    ExpiredLease,
+    Failure,
+    Recovery,
+    backoff,
+    decide_recovery,
+    decide_retry,
+    read_policy,
+)
 from tocsin.model.status import Reason
 
 POLICY = RetryPolicy(max_attempts=5, initial_sec=10, factor=2, max_sec=60, jitter="none")
@@ -118,3 +127,28 @@ def test_retry_after_is_honoured_up_to_its_cap() -> None:
     assert delay(timedelta(seconds=2)) == timedelta(seconds=10), "never sooner than the backoff"
     assert delay(timedelta(seconds=90)) == timedelta(seconds=90)
     assert delay(timedelta(days=9)) == RETRY_AFTER_CAP
+
+
+@pytest.mark.parametrize(
+    ("policy", "facts", "recovery"),
+    [
+        ({}, {}, Recovery.RETRY),
+        ({}, {"attempt": 3}, Recovery.FAIL),
+        ({"totalSec": 60}, {"elapsed": 60}, Recovery.FAIL),
+        ({"noRetryOn": ["lease_expired"]}, {}, Recovery.FAIL),
+        ({"noRetryOn": ["lease_expired"]}, {"reason": Reason.TIMEOUT}, Recovery.RETRY),
+        ({"maxAttempts": 1, "fieldOfLaterRelease": 1}, {}, Recovery.FAIL),
+        ({"maxAttempts": 1}, {"has_begun": False}, Recovery.RESUME),
+        ({"maxAttempts": 1}, {"is_polling": True}, Recovery.RESUME),
+        ({"maxAttempts": 1}, {"is_polling": True, "reason": Reason.TIMEOUT}, Recovery.FAIL),
+        ({"maxAttempts": 1}, {"kind": "kubernetes"}, Recovery.RESUME),
+        ({"maxAttempts": 1}, {"kind": "workflow", "deaths": 9}, Recovery.RESUME),
+        ({}, {"kind": "workflow", "deaths": 10}, Recovery.FAIL),
+        ({}, {"has_begun": False, "cancel_requested": True}, Recovery.CANCEL),
+    ],
+)
+def test_recovery_of_an_expired_lease(policy, facts, recovery) -> None:
+    lease = ExpiredLease(
+        **{"kind": "http", "reason": Reason.LEASE_EXPIRED, "attempt": 1, "elapsed": 0} | facts
+    )
+    assert decide_recovery(read_policy(policy), lease) is recovery

@@ -62,7 +62,7 @@ WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = j.attempt AND (r.status = 'queued' OR r.lease_token = j.token)
 RETURNING j.n, j.name, j.namespace, j.owner, j.pool, j.timeout_us, j.gate, j.overlap, j.json_body, j.job,
     j.definition #>> '{{schedule,timeZone}}' AS time_zone, j.definition ->> 'retryPolicy' AS retry_policy,
-    coalesce(r.own, j.definition) ->> 'task' AS task, (r.own - 'task')::text AS own,
+    coalesce(r.own ->> 'task', j.definition ->> 'task') AS task, (r.own - 'task')::text AS own,
     r.origin, r.limited, r.cancel_requested, r.past_attempts, r.deaths, r.sent_secrets, r.sent_attempt, r.poll_url,
     r.kept_time, r.stands_for, r.repeats, r.upstreams, r.begun_task, r.changed_task, r.task_patches, r.release,
     r.is_pinned, r.start_key, {IS_LATE_ON_PURPOSE} AS late_on_purpose, {_NEXT_RUN_IN} AS next_run_in,
