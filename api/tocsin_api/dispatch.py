@@ -241,7 +241,7 @@ def _authorize(call: Call, operation: Operation, scope: RequestScope) -> Call:
         principal = tokens.of_team(principal, team, operation.summary, changes=changes)
     if LIMITS not in scope:  # count a waiting request only once
         scope[LIMITS] = tokens.expiry(principal)
-        writes = operation.scope is not Scope.READ
+        writes = operation.scope not in (Scope.READ, Scope.ALL_TEAMS)
         scope[LIMITS] |= REQUESTS.take(call.settings.policy, principal.namespace, writes)
     return replace(call, principal=principal)
 

@@ -33,6 +33,7 @@ from tocsin_api.routes import (
     service_levels,
     short_run_ids,
     start_now,
+    teams,
     waits,
     workers,
     workflow_description,
@@ -48,6 +49,6 @@ _MODULES = (
     job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
     callbacks, backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
-    workflow_description, workflow_stream, start_now, releases,
+    workflow_description, workflow_stream, start_now, releases, teams,
 )  # fmt: skip
 OPERATIONS: tuple[Operation, ...] = tuple(row for module in _MODULES for row in module.OPERATIONS)

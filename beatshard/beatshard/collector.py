@@ -75,6 +75,7 @@ class NodeMetrics(Collector):
     def _cluster_totals(self) -> Iterator[Metric]:
         states, cluster = self.state.shards, self.state.cluster
         yield from _shards(states)
+        yield from _teams(states)
         yield from _limited_runs(states)
         yield from _delayed_tasks(states)
         dead = GaugeMetricFamily(
@@ -83,7 +84,7 @@ class NodeMetrics(Collector):
             labels=["shard", "kind"],
         )
         for name, state in states.items():
-            dead.add_metric([name, "run"], state.dead_runs)
+            dead.add_metric([name, "run"], state.failures.total())
         if cluster is not None:
             dead.add_metric([self.loops[0].shard.name, "message"], cluster.dead_messages)
             yield _workers(cluster)
@@ -132,6 +133,21 @@ def _shards(states: dict[str, ShardState]) -> Iterator[Metric]:
             for status in ("running", "waiting"):
                 active.add_metric([name, tier, status], state.runs.get((tier, status), 0))
     yield from (partitions, overdue, due, days, snapshot, depth, age, active)
+
+
+def _teams(states: dict[str, ShardState]) -> Iterator[Metric]:
+    labels = ["shard", "team"]
+    stuck = GaugeMetricFamily(
+        "tocsin_workflows_stuck", "Live workflows that are unlikely to continue without a fix.", labels=labels
+    )
+    failures = GaugeMetricFamily(
+        "tocsin_failures_unresolved", "Failed runs that were neither retried nor dismissed.", labels=labels
+    )
+    for name, state in sorted(states.items()):
+        for team in sorted({*state.teams, *state.stuck_workflows, *state.failures}):
+            stuck.add_metric([name, team], state.stuck_workflows[team])
+            failures.add_metric([name, team], state.failures[team])
+    yield from (stuck, failures)
 
 
 def _limited_runs(states: dict[str, ShardState]) -> Iterator[Metric]:

@@ -1,4 +1,4 @@
-"""Batch actions on jobs or runs, selected by name or by options. A selection by options must be confirmed."""
+"""Batch actions on jobs, runs or workflows, selected by name or by options. A selection by options is confirmed."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import Progress, confirm, warn_about_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.emit import emit_result
-from tocsin_cli.views.tables import shown_run_id
+from tocsin_cli.views.tables import clean, shown_run_id
 
 BATCH_SIZE = 100  # items per request
 _MAX_NAMED_ITEMS = 5  # items named in messages
 _MAX_ITEMS = 1_000_000
 _PAST_TENSE = {
     "pause": "paused", "resume": "resumed", "delete": "deleted", "cancel": "cancelled", "retry": "retried",
+    "retry-now": "retried", "terminate": "terminated",
 }  # fmt: skip
 
 Jobs = Annotated[
@@ -123,7 +124,7 @@ def check_count(noun: str, count: int, expect: int | None) -> None:
 
 def apply_action(
     client: Client,
-    kind: Literal["jobs", "runs"],
+    kind: Literal["jobs", "runs", "workflows"],
     action: str,
     names: Sequence[str],
     selection: dict[str, Any],
@@ -139,10 +140,15 @@ def apply_action(
         detail = "given both by name and by options" if names else "not selected"
         raise usage(f"{kind} are {detail}", f"pass names of {kind}, or options such as --label team=billing")
     noun = kind.removesuffix("s")
-    ids = list(dict.fromkeys(map(client.run_id, names) if kind == "runs" else names))
+    ids = list(dict.fromkeys(map(client.run_id, names) if kind != "jobs" else names))
+    titles: dict[str, str] = {}
     if selection:
         key = "name" if kind == "jobs" else "runId"
-        ids = [item[key] for item in client.items(f"/{kind}", _MAX_ITEMS, **selection)]
+        items = list(client.items(f"/{kind}", _MAX_ITEMS, **selection))
+        if kind == "workflows":  # oldest first: a parent would otherwise continue with the end of its child
+            items.reverse()
+        ids = [item[key] for item in items]
+        titles = {item[key]: item["workflowId"] for item in items if kind == "workflows"}
         check_count(noun, len(ids), expect)
         if not ids:
             note(f"no {kind} match")
@@ -151,8 +157,8 @@ def apply_action(
     question = None
     if (selection and expect is None) or action == "delete":
         more = f" and {len(ids) - _MAX_NAMED_ITEMS} more" if len(ids) > _MAX_NAMED_ITEMS else ""
-        named = ", ".join(map(shown_run_id, ids[:_MAX_NAMED_ITEMS]))
-        question = f"{action.capitalize()} {counted(len(ids), noun)} ({named}{more})?"
+        named = ", ".join(clean(titles.get(name) or shown_run_id(name)) for name in ids[:_MAX_NAMED_ITEMS])
+        question = f"{action.removesuffix('-now').capitalize()} {counted(len(ids), noun)} ({named}{more})?"
     if action == "retry":
         is_confirmed = confirm_retry(client, ids, question, yes=yes)
     else:
@@ -165,9 +171,10 @@ def _send_batches(
     client: Client, kind: str, action: str, ids: list[str], fields: Mapping[str, Any], output: Format | None
 ) -> int:
     progress, processed, refused = Progress(len(ids), _PAST_TENSE[action]), 0, []
+    path = "/workflow-actions" if kind == "workflows" else f"/{kind}/batch"
     for start in range(0, len(ids), BATCH_SIZE):
         batch = ids[start : start + BATCH_SIZE]
-        response = client.post(f"/{kind}/batch", {"action": action, kind: batch, **fields})
+        response = client.post(path, {"action": action, kind: batch, **fields})
         processed += response["done"]
         refused += response["refused"]
         warn_about_runs(response, is_of_runs=kind == "runs")

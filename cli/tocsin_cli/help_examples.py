@@ -77,6 +77,7 @@ tocsin workflow list --stuck
 tocsin workflow get order-7
 tocsin workflow signal order-7 approve true
 tocsin workflow retry-now order-7
+tocsin workflow retry-now --stuck
 tocsin workflow reset order-7
 tocsin workflow query order-7 total
 tocsin workflow history order-7

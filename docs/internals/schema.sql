@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0063. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0064. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -72,10 +72,10 @@ CREATE INDEX jobs_once ON jobs (updated_at) WHERE (definition -> 'schedule') ? '
 CREATE INDEX jobs_search ON jobs USING gin (name gin_trgm_ops) WITH (gin_pending_list_limit='128') WHERE deleted_at IS NULL;
 -- For store/scheduled_times/due_jobs.py (_earliest_jobs); store/schema/old_rows.py (RULES).
 CREATE INDEX jobs_spec ON jobs (spec_id) WHERE spec_id IS NOT NULL;
--- For store/access/usage.py (_COUNTS); store/jobs/listing.py (partial); store/jobs/search.py (_of_state,
--- _job_before_newest, whole_jobs); store/runs/hourly.py (_matching); store/runs/recent.py (_by_time, few_jobs);
--- store/scheduled_times/calendar.py (jobs_by_spec, _NEXT_BY_JOB); store/scheduled_times/due_jobs.py (_earliest_jobs);
--- celery_beat/django_state.py (_JOBS).
+-- For store/access/usage.py (_COUNTS); store/cluster/teams.py (_TEAMS); store/jobs/listing.py (partial);
+-- store/jobs/search.py (_of_state, _job_before_newest, whole_jobs); store/runs/hourly.py (_matching);
+-- store/runs/recent.py (_by_time, few_jobs); store/scheduled_times/calendar.py (jobs_by_spec, _NEXT_BY_JOB);
+-- store/scheduled_times/due_jobs.py (_earliest_jobs); celery_beat/django_state.py (_JOBS).
 CREATE INDEX jobs_team ON jobs (namespace, job_id) WHERE deleted_at IS NULL;
 CREATE TRIGGER record_event AFTER INSERT OR UPDATE OF paused, updated_at ON jobs FOR EACH ROW WHEN (new.paused AND new.extras ? 'notify') EXECUTE FUNCTION record_job_event('pause');
 CREATE TRIGGER workflow_edited AFTER UPDATE OF definition ON jobs FOR EACH ROW WHEN ((old.definition #>> '{task,workflow,name}'::text[]) <> (new.definition #>> '{task,workflow,name}'::text[])) EXECUTE FUNCTION workflow_edited();
@@ -189,12 +189,12 @@ CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (stat
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
 -- (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
--- For diagnosis/waiting_work.py (_TEAMS); store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED,
--- RECENTLY_QUEUED); store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py
--- (_QUEUED, ACTIVE); store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
--- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
--- (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/listing_sql.py (_BUSY_PARTITIONS,
--- stuck); store/workflows/waits.py (queued_runs_sql, _PENDING); celery_beat/django_state.py (_UNSENT).
+-- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED, RECENTLY_QUEUED); store/backfills/steps.py
+-- (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/recent.py
+-- (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
+-- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py
+-- (UNPUBLISHED, BEHIND); store/workflows/stuck.py (queued_runs_sql, _BUSY_PARTITIONS, workflows_sql);
+-- store/workflows/waits.py (_PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
 -- store/shards/async_connections.py (_SESSION).
@@ -205,9 +205,10 @@ CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) =
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- Read by nodes of 0.3.0.
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
--- For diagnosis/waiting_work.py (_TEAMS); store/workflows/listing.py (WorkflowFilter, _Search);
--- store/workflows/listing_sql.py (of_state, stuck); store/workflows/live_histories.py (_PAGE);
--- store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN); store/workflows/waits.py (_PENDING).
+-- For store/schema/live_runs.py (WORKFLOW_STATE_SQL); store/workflows/listing.py (WorkflowFilter, _Search);
+-- store/workflows/listing_sql.py (of_state); store/workflows/live_histories.py (_PAGE); store/workflows/pins.py
+-- (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN); store/workflows/stuck.py (workflows_sql, notify);
+-- store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;
 ALTER TABLE runs ADD CONSTRAINT runs_status CHECK ( CASE WHEN finished_at IS NULL THEN status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']) ELSE status = ANY (ARRAY['succeeded', 'failed', 'cancelled', 'skipped']) END) NOT VALID;
@@ -374,6 +375,7 @@ CREATE TABLE workflows (
     replaced_by_at timestamptz,
     linked_job uuid,  -- Of a link: the workflow that it stands for; see `store/workflows/links.py`.
     linked_at timestamptz,
+    is_stuck_notified boolean,  -- it or a child was stuck, and its job has `notify`; NULL: no
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 -- For store/schema/old_rows.py (RULES).

@@ -81,6 +81,20 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             (("sum by (kind) (tocsin_dead_letters)", "{{kind}}"),),
         ),
     ),
+    "Teams": (
+        (
+            "Stuck workflows",
+            "Live workflows that are unlikely to continue without a fix.",
+            "short",
+            (("sum by (team) (tocsin_workflows_stuck)", "{{team}}"),),
+        ),
+        (
+            "Unresolved failures",
+            "Failed runs that were neither retried nor dismissed.",
+            "short",
+            (("sum by (team) (tocsin_failures_unresolved)", "{{team}}"),),
+        ),
+    ),
     "Delayed Celery tasks": (
         (
             "Delayed tasks",

@@ -66,6 +66,24 @@ groups:
           runbook: tocsin help TocsinDeadLettersGrow
           console: ui/
 
+      - alert: TocsinFailuresUnresolved
+        expr: sum by (team) (tocsin_failures_unresolved) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "team {{ $labels.team }} has {{ $value }} failed runs that were neither retried nor dismissed"
+          runbook: tocsin help TocsinFailuresUnresolved
+          console: ui/
+
+      - alert: TocsinWorkflowsStuck
+        expr: sum by (team) (tocsin_workflows_stuck) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} workflows of team {{ $labels.team }} are stuck"
+          runbook: tocsin help TocsinWorkflowsStuck
+          console: ui/
+
       - alert: TocsinDelayedTasksLate
         expr: max(tocsin_delayed_oldest_due_age_seconds) > 60 or max(min_over_time(tocsin_delayed_queue_depth[2m])) > 1000
         for: 2m

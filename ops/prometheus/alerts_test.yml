@@ -23,6 +23,8 @@ tests:
       - {series: 'tocsin_runs_total{team="web", task="http", result="success"}', values: "0+100x60"}
       - {series: 'tocsin_runs_total{team="web", task="http", result="failure"}', values: "0+4x60"}
       - {series: 'tocsin_dead_letters{kind="run"}', values: "12x60"}
+      - {series: 'tocsin_failures_unresolved{shard="a", team="web"}', values: "0x35 2x25"}
+      - {series: 'tocsin_workflows_stuck{shard="a", team="web"}', values: "0x45 20x6 0x9"}
       - {series: 'tocsin_broker_up{instance="1"}', values: "1x60"}
       - {series: 'tocsin_broker_blocked{instance="1"}', values: "0x20 1 0x39"}
       - {series: 'tocsin_coordinator_up{instance="1"}', values: "1x60"}
@@ -41,6 +43,8 @@ tests:
       - {eval_time: 25m, alertname: TocsinRunsHeld}
       - {eval_time: 25m, alertname: TocsinRunsFail}
       - {eval_time: 25m, alertname: TocsinDeadLettersGrow}
+      - {eval_time: 25m, alertname: TocsinFailuresUnresolved}
+      - {eval_time: 25m, alertname: TocsinWorkflowsStuck}
       - {eval_time: 25m, alertname: TocsinDelayedTasksLate}
       - {eval_time: 25m, alertname: TocsinDelayedTasksFail}
       - {eval_time: 25m, alertname: TocsinBrokerDown}
@@ -76,6 +80,10 @@ tests:
       - {series: 'tocsin_runs_total{team="web", task="http", result="success"}', values: "0+90x130"}
       - {series: 'tocsin_runs_total{team="web", task="http", result="failure"}', values: "0+10x60 600x70"}
       - {series: 'tocsin_dead_letters{kind="run"}', values: "12x40 15x90"}
+      - {series: 'tocsin_failures_unresolved{shard="a", team="web"}', values: "2x60 0x70"}
+      - {series: 'tocsin_workflows_stuck{shard="a", team="web"}', values: "12x60 0x70"}
+      - {series: 'tocsin_workflows_stuck{shard="b", team="web"}', values: "8x60 0x70"}
+      - {series: 'tocsin_workflows_stuck{shard="b", team="search"}', values: "0x130"}
       - {series: 'tocsin_broker_up{instance="1"}', values: "1x130"}
       - {series: 'tocsin_broker_blocked{instance="1"}', values: "1x60 0x70"}
       - {series: 'tocsin_broker_up{instance="2"}', values: "0x60 1x70"}
@@ -145,6 +153,22 @@ tests:
             exp_annotations:
               summary: 3 more dead letters (run) than ten minutes ago
               runbook: tocsin help TocsinDeadLettersGrow
+              console: ui/
+      - eval_time: 25m
+        alertname: TocsinFailuresUnresolved
+        exp_alerts:
+          - exp_labels: {severity: warning, team: web}
+            exp_annotations:
+              summary: team web has 2 failed runs that were neither retried nor dismissed
+              runbook: tocsin help TocsinFailuresUnresolved
+              console: ui/
+      - eval_time: 25m
+        alertname: TocsinWorkflowsStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, team: web}
+            exp_annotations:
+              summary: 20 workflows of team web are stuck
+              runbook: tocsin help TocsinWorkflowsStuck
               console: ui/
       - eval_time: 25m
         alertname: TocsinBrokerDown
@@ -250,6 +274,8 @@ tests:
       - {eval_time: 60m, alertname: TocsinRunsHeld}
       - {eval_time: 60m, alertname: TocsinRunsFail}
       - {eval_time: 60m, alertname: TocsinDeadLettersGrow}
+      - {eval_time: 60m, alertname: TocsinFailuresUnresolved}
+      - {eval_time: 60m, alertname: TocsinWorkflowsStuck}
       - {eval_time: 60m, alertname: TocsinBrokerDown}
       - {eval_time: 60m, alertname: TocsinBrokerBlocked}
       - {eval_time: 60m, alertname: TocsinShardDown}

@@ -76,3 +76,24 @@ def test_retry_passes_its_choice_of_time_and_shows_warnings(api: ApiStub, cli: C
     assert "warning: another time; keep it" in cli(*command, api=api).err
     cli(*command, "--keep-time", api=api)
     assert [request.body.get("keepTime") for request in api.sent("POST")] == [None, True]
+
+
+def test_workflows_of_a_filter_are_confirmed_and_changed_oldest_first(api: ApiStub, cli: Cli) -> None:
+    items = [{"runId": item["runId"], "workflowId": f"order-{n}"} for n, item in enumerate(RUNS)]
+    api.answer("GET", "/workflows", 200, {"items": items, "nextCursor": None})
+    assert (
+        "Terminate 3 workflows (order-2, order-1, order-0)?"
+        in cli("workflow", "terminate", "--stuck", api=api).err
+    )
+    assert cli("workflow", "cancel", "--stuck", "--expect", "2", api=api).code == 5
+    assert cli("workflow", "pause", api=api).code == 2
+    assert cli("workflow", "pause", "order-1", "--stuck", api=api).code == 2
+    assert api.sent("POST") == []
+    api.answer("POST", "/workflow-actions", 200, {"done": 3, "refused": []})
+    assert (
+        cli("workflow", "resume", "--release", "shop-1.4", "--yes", api=api).err == "resumed: 3 workflows\n"
+    )
+    assert (
+        parse_qs(api.sent("GET")[-1].query).items() >= {"release": ["shop-1.4"], "paused": ["true"]}.items()
+    )
+    assert api.sent("POST")[0].body["workflows"] == [item["runId"] for item in reversed(RUNS)]

@@ -67,5 +67,18 @@ class Workflows(World):
         """Fail the attempt of an activity; the next one is due in an hour."""
         self.attempt(key, Ending.RETRY, reason=Reason.RAISED, error="provider is down", delay=HOUR)
 
+    def keep_failing(self, key: RunKey, error: str = "ConnectionError: provider is down") -> None:
+        """Fail three attempts of an activity, which makes its workflow stuck."""
+        for delay in (0 * HOUR, 0 * HOUR, HOUR):
+            self.attempt(key, Ending.RETRY, reason=Reason.RAISED, error=error, delay=delay)
+
+    def pass_on(self, key: RunKey) -> None:
+        """Return a run as workers do that have lacked its code for an hour; the next one gets it in an hour."""
+        self.attempt(key, Ending.PASS_ON, reason=Reason.RESUMED, error="its code is unknown", delay=HOUR)
+        self.db.execute(
+            f"UPDATE runs SET attempt_started_at = now() - interval '1 hour' WHERE {OF_RUN}".encode(),
+            (key.job_id, key.scheduled_at),
+        )
+
     def fail(self, key: RunKey) -> None:
         self.attempt(key, Ending.FAILED, reason=Reason.RAISED, error="no stock")

@@ -88,7 +88,7 @@ def check(principal: Principal, scope: Scope, summary: str, operators: str = "de
     if principal.may(scope):
         return
     role = f"{principal.name} has the role {principal.role} in team {principal.namespace}"
-    if scope is Scope.CLUSTER:
+    if scope in (Scope.ALL_TEAMS, Scope.CLUSTER):
         raise ApiError(
             "forbidden",
             f"{role}, but this operation requires an admin of team {operators}: {summary}",

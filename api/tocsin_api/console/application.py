@@ -35,6 +35,7 @@ from tocsin_api.console import (
     run_pages,
     search_page,
     system_page,
+    workflow_history_pages,
     workflow_list_page,
     workflow_pages,
 )
@@ -65,6 +66,7 @@ _MODULES = (
     run_pages,
     search_page,
     system_page,
+    workflow_history_pages,
     workflow_list_page,
     workflow_pages,
 )

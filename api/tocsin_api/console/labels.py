@@ -60,12 +60,17 @@ NOTICES = {
     "workflow-started": ("Started the workflow.",) * 2,
     "workflow-paused": ("Paused the workflow.",) * 2,
     "workflow-resumed": ("Resumed the workflow.",) * 2,
-    "workflow-retried": ("The waiting activities start their next attempt now.",) * 2,
+    "workflow-retried": ("The next attempt starts now.",) * 2,
     "workflow-cancelled": ("Asked the workflow to stop.",) * 2,
     "workflow-terminated": ("Terminated the workflow.",) * 2,
     "workflow-continued-before": ("Nothing was changed: the workflow was already continued in this run.",)
     * 2,
     "workflow-continued": ("The workflow continues in this new run.",) * 2,
+    "workflows-retry-now": ("Retrying {count} workflow.", "Retrying {count} workflows."),
+    "workflows-pause": ("Paused {count} workflow.", "Paused {count} workflows."),
+    "workflows-resume": ("Resumed {count} workflow.", "Resumed {count} workflows."),
+    "workflows-cancel": ("Asked {count} workflow to stop.", "Asked {count} workflows to stop."),
+    "workflows-terminate": ("Terminated {count} workflow.", "Terminated {count} workflows."),
     "done": ("Done.", "Done."),
 }
 

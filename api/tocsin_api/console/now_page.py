@@ -11,12 +11,13 @@ from starlette.responses import Response
 from tocsin_api.console import charts
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
 from tocsin_api.console.page import Page, Routes
+from tocsin_api.console.workflow_list_page import WorkflowList
 
 DAY = timedelta(days=1)  # period of the missed times
 ROWS = 10  # of each list
 CAUSES = 12
 JOBS = 5  # shown for each cause
-_DETAILED_FINDINGS = ("dead_runs", "runs_waiting")  # findings that other sections show in detail
+_DETAILED_FINDINGS = ("dead_runs", "runs_waiting", "workflows_stuck")  # other sections show these
 
 
 async def show(page: Page) -> Response:
@@ -28,15 +29,18 @@ async def show(page: Page) -> Response:
         failed=page.summary(("unresolved", "true"), ("by", "cause"), owner),
         waits=GetRequest("/waits", [owner, partial]),
         breaches=GetRequest("/breaches", [("open", "true"), owner, rows]),
-        stuck=GetRequest("/workflows", [("stuck", "true"), rows]),
+        stuck=GetRequest("/workflow-causes"),
         maintenance=GetRequest("/maintenance"),
         calendar=GetRequest("/occurrences", [("from", (page.clock.now - DAY).isoformat()), partial]),
         running=GetRequest("/runs", [("status", "running"), owner, rows, partial]),
         hours=charts.hours_request(page, DAY, owner),
         findings=GetRequest("/findings"),
+        teams=GetRequest("/teams", [partial]),
     )
     principal, findings = responses.pop("principal"), responses.pop("findings")  # only operators get findings
     raise_refused(principal)
+    if not principal["operator"]:
+        responses["teams"] = {}
     refused = {error.code: error for error in responses.values() if isinstance(error, RefusedError)}
     bodies: dict[str, Any] = {
         name: {} if isinstance(body, RefusedError) else body for name, body in responses.items()
@@ -47,6 +51,7 @@ async def show(page: Page) -> Response:
         "now.html", principal, **bodies, refused=list(refused.values()), owner=owner[1] or "", max_jobs=JOBS,
         max_causes=CAUSES, chart=charts.run_columns(page.clock, hours, {"owner": owner[1] or ""}),
         findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]), is_new_team=is_new_team,
+        stuck_link=WorkflowList(page, {"tab": "stuck"}).link,
     )  # fmt: skip
 
 

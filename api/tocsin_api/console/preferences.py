@@ -20,6 +20,9 @@ async def change(page: Page) -> Response:
     fields = await page.form()
     if "team" in fields:
         name, value, back = TEAM, str(fields["team"]).strip(), ""
+        page.api.team = ""
+        if value and value == (await page.api.get("/whoami"))["namespace"]:
+            value = ""  # a visit is read-only
     else:
         name, value = CHOSEN_ZONE, _zone(str(fields.get("zone", "")).strip())
         back = safe_page(str(fields.get("next", "")))

@@ -1,4 +1,4 @@
-"""System page: workers, releases, queues, maintenance, unreadable messages (operators); quota, secrets, tokens."""
+"""System page: processes, releases, queues, maintenance, unreadable messages (operators); quota, secrets, tokens."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
         principal=GetRequest("/whoami"),
         findings=GetRequest("/findings"),
         workers=GetRequest("/workers"),
+        nodes=GetRequest("/nodes"),
         releases=GetRequest("/releases"),
         queues=GetRequest("/queues"),
         maintenance=GetRequest("/maintenance"),

@@ -1,61 +1,164 @@
-"""List of workflows, and the form that starts one."""
+"""List of workflows, actions on all that match its filters, and the form that starts one."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 from urllib.parse import urlencode
 
 from starlette.responses import Response
 
 from tocsin.ids import parse_run_id
-from tocsin.model.status import LIVE
+from tocsin.model.cause import cause_title
+from tocsin.model.status import LIVE, selection_for
 from tocsin_api.console import workflow_values
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, Routes, in_thread
+from tocsin_api.routes.batches import MAX_BATCH_ITEMS
 
 ROWS = 50
 TABS: dict[str, tuple[str, tuple[str, str]]] = {  # label and API filter of each tab
     "": ("All", ("status", "")),
     "running": ("Running", ("status", ",".join(sorted(LIVE)))),
     "stuck": ("Stuck", ("stuck", "true")),
+    "paused": ("Paused", ("paused", "true")),
     "failed": ("Failed", ("status", "failed")),
     "succeeded": ("Succeeded", ("status", "succeeded")),
     "cancelled": ("Cancelled", ("status", "cancelled")),
 }
 _TRACE = ("traceparent", "tracestate")  # a copy of a workflow is not part of its trace
-_FILTERS = {"q": "search", "function": "workflow", "label": "label"}  # names in the page's URL and in the API
+MAX_CHANGED_WORKFLOWS = 2000  # by one action
+ACTIONS = {  # label and effect
+    "retry-now": ("Retry", "The next attempt starts immediately. Finished activities are not repeated."),
+    "pause": ("Pause", "No further activity or child begins until you resume them."),
+    "resume": ("Resume", "The workflows continue."),
+    "cancel": ("Cancel", "Their code is asked to stop, and may clean up first."),
+    "terminate": (
+        "Terminate",
+        "They end immediately, without cleanup. Their pending activities are cancelled.",
+    ),
+}
+# Names in the page's URL and in the API.
+_FILTERS = {"q": "search", "function": "workflow", "label": "label", "release": "release"}
+_URL_FILTERS = (*_FILTERS, "tab", "parent", "cause", "from", "to", "children")
+
+
+class WorkflowList:
+    """Filters in the URL of the list, and their counterparts in the API."""
+
+    def __init__(self, page: Page, filters: Mapping[str, str] | None = None) -> None:
+        self.page = page
+        query = dict(page.query) if filters is None else filters
+        self.filters = {name: value.strip() for name, value in query.items() if name in _URL_FILTERS}
+        self.tab = tab if (tab := self.filters.get("tab", "")) in TABS else ""
+
+    @property
+    def needs_children(self) -> bool:
+        """Whether the filters can select a child without its parent, so that hiding children would hide matches."""
+        return self.tab in ("stuck", "paused") or not self.filters.keys().isdisjoint((*_FILTERS, "parent"))
+
+    @property
+    def of_all_tabs(self) -> list[tuple[str, Any]]:
+        """Filters that the counts share with the list."""
+        return [
+            *((parameter, self.filters.get(name)) for name, parameter in _FILTERS.items()),
+            *((name, self._instant(name)) for name in ("from", "to")),
+            ("children", self.needs_children or "children" in self.filters),
+        ]
+
+    @property
+    def of_tab(self) -> list[tuple[str, Any]]:
+        """Filters of the listed workflows."""
+        own = [(name, self.filters.get(name)) for name in ("parent", "cause")]
+        return [*self.of_all_tabs, TABS[self.tab][1], *own]
+
+    def _instant(self, name: str) -> str | None:
+        """Return a time of the form, which is in the user's zone; the API explains an invalid one."""
+        text = self.filters.get(name)
+        try:
+            time = datetime.fromisoformat(text or "")
+        except ValueError:
+            return text
+        return time.replace(tzinfo=time.tzinfo or self.page.clock.zone).isoformat()
+
+    def local_time(self, name: str) -> str:
+        """Return `from` or `to` as the value of a field."""
+        try:
+            time = datetime.fromisoformat(self._instant(name) or "").astimezone(self.page.clock.zone)
+        except (ValueError, OverflowError):
+            return ""
+        return time.replace(tzinfo=None).isoformat(timespec="minutes")
+
+    def link(self, path: str = "workflows", **changed: str) -> str:
+        """Return the URL of a page with these filters, some of them changed."""
+        query = {name: value for name, value in (self.filters | changed).items() if value}
+        return path + (f"?{urlencode(query)}" if query else "")
 
 
 async def index(page: Page) -> Response:
     """Render the list of workflows."""
-    filters = {name: value.strip() for name, value in page.query if name in (*_FILTERS, "tab", "parent")}
-    search = filters.get("q", "")
+    view = WorkflowList(page)
+    search = view.filters.get("q", "")
     if "/" in search or parse_run_id(search):  # the API's search has only the IDs of top-level workflows
         exact = (await page.api.gather(run=GetRequest(f"/workflows/{segment(search)}")))["run"]
         if isinstance(exact, dict):
             return page.redirect(f"runs/{exact['runId']}")
-    shared = [(parameter, filters.get(name)) for name, parameter in _FILTERS.items()]
-    _, tab = TABS.get(filters.get("tab", ""), TABS[""])
-    cursor, parent = page.request.query_params.get("cursor"), filters.get("parent")
-    responses = await page.api.gather(
-        principal=GetRequest("/whoami"),
-        workflows=GetRequest(
-            "/workflows", [*shared, tab, ("parent", parent), ("cursor", cursor), ("limit", ROWS)]
-        ),
-        **({} if parent else {"counts": GetRequest("/workflow-counts", shared)}),
-    )
+    cursor = page.request.query_params.get("cursor")
+    requests = {"workflows": GetRequest("/workflows", [*view.of_tab, ("cursor", cursor), ("limit", ROWS)])}
+    if "parent" not in view.filters:
+        requests["counts"] = GetRequest("/workflow-counts", view.of_all_tabs)
+        if view.tab == "stuck":
+            requests["causes"] = GetRequest("/workflow-causes", view.of_all_tabs)
+    responses = await page.api.gather(principal=GetRequest("/whoami"), **requests)
     raise_refused(responses["principal"], *responses.values())
-
-    def link(**changed: str) -> str:
-        """Return the URL of this list with changed filters."""
-        parts = {name: value for name, value in (filters | changed).items() if value}
-        return "workflows" + (f"?{urlencode(parts)}" if parts else "")
-
     return await page.show(
-        "workflows.html", responses["principal"], workflows=responses["workflows"],
-        counts=responses.get("counts", {}), filters=filters, link=link, tabs=TABS, paged=cursor is not None,
+        "workflows.html", responses["principal"], workflows=responses["workflows"], view=view, tabs=TABS,
+        counts=responses.get("counts", {}), causes=responses.get("causes"), paged=cursor is not None,
+        actions=ACTIONS, cause_title=cause_title,
+    )  # fmt: skip
+
+
+def _action(fields: Mapping[str, Any]) -> str:
+    if (action := str(fields.get("action", ""))) not in ACTIONS:
+        raise RefusedError(422, {"title": "Unknown action", "detail": "", "fix": "choose one on the list"})
+    return action
+
+
+async def confirm_change(page: Page) -> Response:
+    """Render the live workflows that match the filters, with a form that changes exactly these."""
+    view, action = WorkflowList(page), _action(page.request.query_params)
+    filters = (dict(view.of_tab) | selection_for(action)).items()
+    matches: list[dict[str, Any]] = []
+    cursor = None
+    for _ in range(MAX_CHANGED_WORKFLOWS // MAX_BATCH_ITEMS):
+        body = await page.api.get("/workflows", [*filters, ("limit", MAX_BATCH_ITEMS), ("cursor", cursor)])
+        matches, cursor = matches + body["items"], body["nextCursor"]
+        if cursor is None:
+            break
+    return await page.show(
+        "confirm_workflows.html", await page.api.get("/whoami"), view=view, action=action, actions=ACTIONS,
+        workflows=matches, has_more=cursor is not None, max_rows=ROWS,
+    )  # fmt: skip
+
+
+async def change(page: Page) -> Response:
+    """Apply an action to the confirmed workflows, and show those that it could not change."""
+    fields, view = await page.form(), WorkflowList(page)
+    # Oldest first: a parent would otherwise continue with the end of its child.
+    action, runs = _action(fields), str(fields.get("runs", "")).split()[:MAX_CHANGED_WORKFLOWS][::-1]
+    count, refused = 0, []
+    for start in range(0, len(runs), MAX_BATCH_ITEMS):
+        batch = runs[start : start + MAX_BATCH_ITEMS]
+        body = {"action": action, "workflows": batch, "reason": fields.get("reason") or None}
+        result = await page.api.send("POST", "/workflow-actions", body, key=str(fields.get("key", "")))
+        count, refused = count + result["done"], refused + result["refused"]
+    if not refused:
+        return page.redirect(view.link(), f"workflows-{action}", count)
+    return await page.show(
+        "unchanged_workflows.html", await page.api.get("/whoami"), view=view, count=count, refused=refused,
+        max_rows=ROWS,
     )  # fmt: skip
 
 
@@ -118,6 +221,8 @@ async def start(page: Page) -> Response:
 ROUTES: Routes = (
     ("GET", "/ui/workflows", index),
     ("GET", "/ui/workflows/{workflow_id:path}", find),
+    ("GET", "/ui/change-workflows", confirm_change),
+    ("POST", "/ui/change-workflows", change),
     ("GET", "/ui/start-workflow", new),
     ("POST", "/ui/start-workflow", start),
 )

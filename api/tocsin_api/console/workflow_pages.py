@@ -1,4 +1,4 @@
-"""Page of a workflow and its history, and its actions: messages, pause, cancel, terminate and reset."""
+"""Page of a workflow, and its actions: messages, pause, cancel, terminate and reset."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from tocsin_api.console.page import Page, Routes, in_thread
 ANSWER_SECONDS = 5
 SIGNAL_POLLS, SIGNAL_POLL_SECONDS = 20, 0.15  # wait for a worker to read a signal
 CHILDREN = 10
-EVENTS = 100
 ITEMS = 1000
 _MESSAGES = {"signal": "signals", "query": "queries", "update": "updates"}
 _NOTICES = {
@@ -64,21 +63,6 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         stream=responses["stream"]["items"], children=responses["children"],
         why=more.get("why"), values=workflow_values,
         **{"form": {}, "problem": None, "answer": None} | sent,
-    )  # fmt: skip
-
-
-async def history(page: Page) -> Response:
-    """Render a page of a workflow's history."""
-    after = page.request.query_params.get("after")
-    responses = await page.api.gather(
-        principal=GetRequest("/whoami"),
-        workflow=GetRequest(f"{_path(page)}/description"),
-        events=GetRequest(f"{_path(page)}/history", [("after", after), ("limit", EVENTS)]),
-    )
-    raise_refused(*responses.values())
-    return await page.show(
-        "workflow_history.html", responses["principal"], workflow=responses["workflow"],
-        events=responses["events"]["items"], values=workflow_values,
     )  # fmt: skip
 
 
@@ -184,7 +168,6 @@ async def _back(page: Page) -> Response:
 
 
 ROUTES: Routes = (
-    ("GET", "/ui/runs/{run_id}/history", history),
     ("GET", "/ui/runs/{run_id}/reset", confirm_reset),
     ("GET", "/ui/runs/{run_id}/workflow", _back),
     ("POST", "/ui/runs/{run_id}/workflow", act),

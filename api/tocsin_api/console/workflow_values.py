@@ -9,6 +9,7 @@ from typing import Any
 
 from tocsin.json_losses import losses_in
 from tocsin.workflows.codec import SEALED
+from tocsin.workflows.data import display_json
 from tocsin_api.console.api_client import RefusedError
 
 MAX_CHARS = 10_000
@@ -18,9 +19,12 @@ ENCRYPTED = "(encrypted)"
 
 def value_text(value: Any, indent: int | None = 2) -> str:
     """Return a value as JSON, shortened to MAX_CHARS."""
-    if isinstance(value, dict) and value.keys() == {SEALED}:
-        return ENCRYPTED
-    return _shortened(json.dumps(value, ensure_ascii=False, indent=indent))
+    return _shortened(whole_text(value, indent))
+
+
+def whole_text(value: Any, indent: int | None = 2) -> str:
+    """Return a value as JSON."""
+    return ENCRYPTED if isinstance(value, dict) and value.keys() == {SEALED} else display_json(value, indent)
 
 
 def result_text(output: Mapping[str, Any] | None) -> str | None:
@@ -34,12 +38,17 @@ def result_text(output: Mapping[str, Any] | None) -> str | None:
 
 
 def arguments_text(call: Mapping[str, Any], indent: int | None = None) -> str:
+    """Return the arguments of a call, shortened to MAX_CHARS."""
+    return _shortened(whole_arguments(call, indent))
+
+
+def whole_arguments(call: Mapping[str, Any], indent: int | None = 2) -> str:
     """Return the `args` and `kwargs` of a call as in Python: `"tea", count=2`."""
     if call.get("recordArgs") is False:
         return "arguments not recorded"
-    texts = [value_text(value, indent) for value in call.get("args") or ()]
-    texts += [f"{name}={value_text(value, indent)}" for name, value in (call.get("kwargs") or {}).items()]
-    return _shortened((",\n" if indent else ", ").join(texts))
+    texts = [whole_text(value, indent) for value in call.get("args") or ()]
+    texts += [f"{name}={whole_text(value, indent)}" for name, value in (call.get("kwargs") or {}).items()]
+    return (",\n" if indent else ", ").join(texts)
 
 
 def passages(items: Sequence[Mapping[str, Any]]) -> list[tuple[Mapping[str, Any], str]]:

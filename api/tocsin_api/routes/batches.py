@@ -1,4 +1,4 @@
-"""Batch operations on many jobs or runs in one request.
+"""Batch operations on many jobs, runs or workflows in one request.
 
 Each item is processed like a separate request: in its own transaction, with its own audit entry and its own use of
 the request's Idempotency-Key. Items that fail are reported; the others are processed.
@@ -21,17 +21,19 @@ from tocsin.errors import NotFoundError, TocsinError
 from tocsin.ids import format_job_id, parse_job_id
 from tocsin.model.duration import Document, Flag, Whole
 from tocsin.model.responses import ErrorOut, Out
-from tocsin.model.status import Reason, RunStatus
+from tocsin.model.status import LIVE, Reason, RunStatus
 from tocsin.store.jobs.listing import JobFilter, newest
 from tocsin.store.runs import recent
 from tocsin.store.runs.reading import RunFilter
 from tocsin.store.shards.transactions import database_now
+from tocsin.store.workflows import listing
 from tocsin_api.http.bodies import Instant, ReasonBody
 from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation, idempotency_key
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem, serialize
 from tocsin_api.routes import jobs as job_routes
 from tocsin_api.routes import runs as run_routes
-from tocsin_api.routes import stopped_jobs
+from tocsin_api.routes import stopped_jobs, workflow_list
+from tocsin_api.routes import workflows as workflow_routes
 
 MAX_BATCH_ITEMS = 1000  # items per request
 _Handler = Callable[[Call], ApiResponse]
@@ -66,6 +68,33 @@ class RunChoice(Document):
         None, alias="from", description="Scheduled at or after this time; default: a day ago."
     )
     to: Instant | None = Field(None, description="Scheduled before this time.")
+
+
+class WorkflowChoice(Document):
+    """Filters of live workflows, as in `GET /workflows`; workflows must match all of them."""
+
+    workflow: str | None = Field(None, max_length=255, description="Workflow function.")
+    search: str | None = Field(None, max_length=255, description="Part of the ID, in any case.")
+    labels: dict[str, str] = Field(
+        default_factory=dict, max_length=16, description="Labels that the workflows must have."
+    )
+    release: str | None = Field(None, max_length=255, description=workflow_list.RELEASE)
+    parent: str | None = Field(None, max_length=1000, description="ID of the parent workflow.")
+    children: Flag = Field(True, description=workflow_list.CHILDREN)
+    stuck: Flag = Field(False, description="Only workflows that have a `problem`.")
+    cause: str | None = Field(None, max_length=1000, description=workflow_list.CAUSE)
+    paused: Flag | None = Field(None, description=workflow_list.PAUSED)
+    from_: Instant | None = Field(None, alias="from", description="Started at or after this time.")
+    to: Instant | None = Field(None, description="Started before this time.")
+
+    def filter(self, namespace: str) -> listing.WorkflowFilter:
+        """Return the filter for the store."""
+        return listing.WorkflowFilter(
+            namespace=namespace, statuses=tuple(sorted(LIVE)), workflow=self.workflow, search=self.search,
+            labels=self.labels, release=self.release, parent=self.parent, has_children=self.children,
+            is_stuck=bool(self.stuck or self.cause), cause=self.cause, is_paused=self.paused, start=self.from_,
+            end=self.to,
+        )  # fmt: skip
 
 
 class _Batch(Document):
@@ -120,6 +149,23 @@ class RunBatch(_Batch):
         return self
 
 
+class WorkflowBatch(_Batch):
+    """Action on workflows, selected by ID or by a filter."""
+
+    action: Literal["retry-now", "pause", "resume", "cancel", "terminate"] = Field(
+        description="Action to perform on each item."
+    )
+    workflows: tuple[str, ...] = Field(
+        (), max_length=MAX_BATCH_ITEMS, description="IDs of workflows, or of their runs."
+    )
+    filter: WorkflowChoice | None = Field(None, description="Select all matching items; requires `expect`.")
+
+    @model_validator(mode="after")
+    def _check_selection(self) -> WorkflowBatch:
+        self.check_selection(self.workflows, self.filter)
+        return self
+
+
 class _RunItem(ReasonBody, run_routes.RetryBody):
     """Body of the request for one run of a batch."""
 
@@ -152,6 +198,13 @@ _JOBS: Mapping[str, _Handler] = {
     "delete": job_routes.delete_item,
 }
 _RUNS: Mapping[str, _Handler] = {"cancel": run_routes.cancel, "retry": run_routes.retry}
+_WORKFLOWS: Mapping[str, tuple[str, _Handler]] = {  # with the name of the single operation
+    "retry-now": ("retryWorkflowActivities", workflow_routes.retry_now),
+    "pause": ("pauseWorkflow", workflow_routes.pause),
+    "resume": ("resumeWorkflow", workflow_routes.resume),
+    "cancel": ("cancelWorkflow", workflow_routes.cancel),
+    "terminate": ("terminateWorkflow", workflow_routes.terminate),
+}
 
 
 def jobs(call: Call) -> ApiResponse:
@@ -190,6 +243,20 @@ def runs(call: Call) -> ApiResponse:
     return _process_items(call, "run_id", body.action, names, _RUNS[body.action])
 
 
+def workflows(call: Call) -> ApiResponse:
+    """POST /workflow-actions"""
+    body: WorkflowBatch = call.body
+    names = body.workflows
+    if body.filter is not None:
+        workflow_filter = body.filter.filter(call.namespace)
+        matches = listing.page(call.settings.shards, workflow_filter, None, MAX_BATCH_ITEMS + 1)
+        # Oldest first: a parent would otherwise continue with the end of its child.
+        names = _check_count(body, [str(workflow.key) for workflow in reversed(matches)])
+    operation, handler = _WORKFLOWS[body.action]
+    call = replace(call, body=ReasonBody(reason=body.reason), operation=operation)
+    return _process_items(call, "workflow_id", body.action, names, handler)
+
+
 def _check_count(body: _Batch, ids: list[str]) -> tuple[str, ...]:
     if len(ids) != body.expect:
         count = f"more than {MAX_BATCH_ITEMS}" if len(ids) > MAX_BATCH_ITEMS else len(ids)
@@ -209,7 +276,7 @@ def _process_items(
     body = {name: value for name, value in call.body.model_dump().items() if value}
     headers = {name: value for name, value in call.headers.items() if name != "if-match"}
     for name in names:
-        url_path = f"/{'jobs' if parameter == 'job_id' else 'runs'}/{name}/{action}"
+        url_path = f"/{parameter.removesuffix('_id')}s/{name}/{action}"
         item = replace(
             call, path={parameter: name}, url_path=url_path, raw_body=body, headers=headers, key=None
         )
@@ -241,5 +308,10 @@ OPERATIONS = (
     Operation(
         "changeRuns", "POST", "/runs/batch", runs, "Cancel or rerun many runs", tag="runs", request=RunBatch,
         response=BatchOut, problems=("count_differs", *KEY_PROBLEMS), idempotent=True,
+    ),
+    Operation(
+        "changeWorkflows", "POST", "/workflow-actions", workflows,
+        "Retry, pause, resume, cancel or terminate many workflows", tag="workflows", request=WorkflowBatch,
+        response=BatchOut, problems=("count_differs", "not_found", *KEY_PROBLEMS), idempotent=True,
     ),
 )  # fmt: skip

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import replace
 from datetime import datetime
 from typing import Annotated, Any
@@ -9,8 +10,9 @@ from uuid import UUID
 
 from pydantic import Field
 
+from tocsin.model.cause import cause_title
 from tocsin.model.responses import Out
-from tocsin.model.status import RunStatus
+from tocsin.model.status import LIVE, RunStatus
 from tocsin.store.workflows import listing
 from tocsin.store.workflows.waits import Wait
 from tocsin_api.http.pagination import Cursor, Limit, Pager, labels_of
@@ -19,6 +21,14 @@ from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
 
 COUNT_LIMIT = 1000
+MAX_GROUPED_WORKFLOWS = 2000
+MAX_NAMED_WORKFLOWS = 5  # of each cause
+RELEASE = "Release whose workers execute the workflow."
+CHILDREN = (
+    "false: leave out child workflows, unless stuck workflows or the children of a `parent` are selected."
+)
+CAUSE = "Only stuck workflows with this cause, as `GET /workflow-causes` returns it."
+PAUSED = "true: only live workflows that wait for a resume; false: only the others."
 WAITS_FOR = "What a live workflow needs next, as text: `activity shop.charge (attempt 4)`, `a timer`."
 WAKES_AT = "Time of the next timer, time limit or attempt of a live workflow, or the end of its delay."
 PROBLEM = (
@@ -43,6 +53,10 @@ class CountQuery(Query):
         max_length=16,
         description="`key=value`; repeat the parameter to require several labels.",
     )
+    release: str | None = Field(None, max_length=255, description=RELEASE)
+    children: Flag = Field(True, description=CHILDREN)
+    from_: QueryInstant | None = Field(None, alias="from", description="Started at or after this time.")
+    to: QueryInstant | None = Field(None, description="Started before this time.")
 
 
 class WorkflowQuery(CountQuery):
@@ -53,11 +67,11 @@ class WorkflowQuery(CountQuery):
         description="Comma-separated list of statuses. All live workflows: `scheduled,waiting,queued,running`.",
     )
     stuck: Flag | None = Field(None, description="Only live workflows that have a `problem`.")
+    cause: str | None = Field(None, max_length=1000, description=CAUSE)
+    paused: Flag | None = Field(None, description=PAUSED)
     parent: str | None = Field(
         None, max_length=1000, description="ID of the parent workflow, such as `order-7`."
     )
-    from_: QueryInstant | None = Field(None, alias="from", description="Started at or after this time.")
-    to: QueryInstant | None = Field(None, description="Started before this time.")
     limit: Limit
     cursor: Cursor
 
@@ -106,14 +120,31 @@ class WorkflowPage(Out):
     next_cursor: str | None
 
 
+class StuckGroupOut(Out):
+    """Stuck workflows that need the same fix."""
+
+    cause: str = Field(description="The reason, the function or pool, and the class of the exception.")
+    title: str = Field(description="The cause in words.")
+    count: int
+    newest: list[WorkflowOut] = Field(description=f"At most {MAX_NAMED_WORKFLOWS} of the workflows.")
+
+
+class StuckGroupPage(Out):
+    """Stuck workflows by cause, largest group first."""
+
+    items: list[StuckGroupOut]
+    count: int = Field(description="Number of workflows in all groups.")
+    complete: bool = Field(description=f"False if there are more than the newest {MAX_GROUPED_WORKFLOWS:,}.")
+
+
 def index(call: Call) -> ApiResponse:
     """GET /workflows"""
     query = call.query_as(WorkflowQuery)
     pager = Pager(call, "workflows")
     before = pager.position(datetime, UUID, datetime)
     workflow_filter = replace(
-        _filter(call, query), statuses=tuple(query.status), start=query.from_, end=query.to, parent=query.parent,
-        is_stuck=bool(query.stuck),
+        _filter(call, query), statuses=tuple(query.status or (sorted(LIVE) if query.paused else ())),
+        parent=query.parent, is_paused=query.paused, is_stuck=bool(query.stuck or query.cause), cause=query.cause,
     )  # fmt: skip
     matches = listing.page(call.settings.shards, workflow_filter, before, pager.size)
     return pager.respond(WorkflowPage, matches, _view, lambda workflow: workflow.position)
@@ -129,10 +160,30 @@ def counts(call: Call) -> ApiResponse:
     return as_json(serialize(WorkflowCounts, **fields))
 
 
+def causes(call: Call) -> ApiResponse:
+    """GET /workflow-causes"""
+    stuck = replace(_filter(call, call.query_as(CountQuery)), is_stuck=True)
+    matches = listing.page(call.settings.shards, stuck, None, MAX_GROUPED_WORKFLOWS + 1)
+    groups = defaultdict(list)
+    for workflow in matches[:MAX_GROUPED_WORKFLOWS]:
+        if cause := workflow.cause:  # it may have continued since it was found
+            groups[cause].append(workflow)
+    items = [
+        serialize(
+            StuckGroupOut, cause=cause, title=cause_title(cause), count=len(members),
+            newest=[_view(workflow) for workflow in members[:MAX_NAMED_WORKFLOWS]],
+        )
+        for cause, members in sorted(groups.items(), key=lambda group: (-len(group[1]), group[0]))
+    ]  # fmt: skip
+    count, is_complete = sum(map(len, groups.values())), len(matches) <= MAX_GROUPED_WORKFLOWS
+    return as_json(serialize(StuckGroupPage, items=items, count=count, complete=is_complete))
+
+
 def _filter(call: Call, query: CountQuery) -> listing.WorkflowFilter:
     return listing.WorkflowFilter(
-        namespace=call.namespace, workflow=query.workflow, labels=labels_of(query.label), search=query.search
-    )
+        namespace=call.namespace, workflow=query.workflow, labels=labels_of(query.label), search=query.search,
+        release=query.release, has_children=query.children, start=query.from_, end=query.to,
+    )  # fmt: skip
 
 
 def wait_fields(wait: Wait | None) -> dict[str, Any]:
@@ -157,5 +208,9 @@ OPERATIONS = (
     Operation(
         "countWorkflows", "GET", "/workflow-counts", counts, "Count running, stuck, failed and cancelled workflows",
         tag="workflows", query=CountQuery, response=WorkflowCounts,
+    ),
+    Operation(
+        "groupStuckWorkflows", "GET", "/workflow-causes", causes, "Group stuck workflows by cause", tag="workflows",
+        query=CountQuery, response=StuckGroupPage,
     ),
 )  # fmt: skip

@@ -10,13 +10,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+import psycopg
+
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import PeriodicService
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
+from tocsin.errors import ShardUnavailableError
 from tocsin.store.cluster import state
 from tocsin.store.cluster.state import ClusterState, ShardState
 from tocsin.store.shards import Shard, connect
+from tocsin.store.workflows import stuck
 
 log = logging.getLogger(__name__)
 READ_INTERVAL = 5.0  # seconds
@@ -63,13 +67,25 @@ class StateReader(PeriodicService):
         log.warning("state_not_read shard=%s error=%s", item, reason)
 
     def _read(self, shard: Shard) -> ShardState:
+        served = self._served_queues()
         with connect(shard.url, session=state.SESSION) as conn:
             partitions = self._settings.shards.partitions_of(shard)
-            shard_state = state.read_shard(conn, partitions, self._settings.days_ahead)
+            shard_state = state.read_shard(conn, partitions, self._settings.days_ahead, served)
             self._states[shard.name] = (monotonic(), shard_state)
             if shard is self._loops[0].shard:
                 self._cluster = (monotonic(), state.read_cluster(conn))
         return shard_state
+
+    def _served_queues(self) -> stuck.ServedQueues:
+        """Return the queues of the workers; None without the first shard, so that the others are still reported."""
+        first = self._loops[0]
+        if first.down:
+            return None
+        try:
+            with connect(first.shard.url, session=state.SESSION) as conn:
+                return stuck.served_queues(conn)
+        except (psycopg.Error, ShardUnavailableError):
+            return None
 
 
 def _is_current(read_at: float) -> bool:

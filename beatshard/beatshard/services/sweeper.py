@@ -12,10 +12,11 @@ from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.store.attempts import reaping
 from tocsin.store.shards.connections import CUSTOM_PLANS
+from tocsin.store.workflows import stuck
 
 
 class Sweeper(PeriodicService):
-    """Service that makes stuck runs due, publishes unclaimed runs again, and notifies unserved ones."""
+    """Service that makes stuck runs due, publishes unclaimed runs again, and notifies blocked ones."""
 
     interval = 30.0
 
@@ -37,6 +38,7 @@ class Sweeper(PeriodicService):
         loop.republish(keys, older_than=self._settings.republish_after)
         if reaping.release_stuck(conn, owned):
             loop.wake()
+        self.attempt(f"workflows of shard {loop.shard.name}", stuck.notify, conn, owned)
         return len(keys) >= reaping.PAGE
 
     def _report_unserved(self, conn: Connection, keys: Sequence[RunKey]) -> None:

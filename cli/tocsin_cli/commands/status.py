@@ -16,7 +16,7 @@ from tocsin_cli.views.times import Clock
 app = command_group()
 _MAX_ROWS = 20
 _MAX_COUNTED_RUNS = 2000
-_FINDINGS_WITH_SECTIONS = ("dead_runs", "runs_waiting")
+_FINDINGS_WITH_SECTIONS = ("dead_runs", "runs_waiting", "workflows_stuck")
 
 
 @app.command()
@@ -26,7 +26,7 @@ def status(
     """Show everything that needs attention; exit code 1 if there is anything.
 
     That is: unresolved failures, overdue runs, stuck workflows, open breaches of service levels, the missed times of
-    the last day, maintenance, and for operators the problems of the cluster.
+    the last day, maintenance, and for operators the problems of the cluster and of other teams.
     """
     with Client(server, team=team) as client:
         report = _read(client, team)
@@ -45,16 +45,21 @@ def _read(client: Client, team: str | None) -> Item:
         "failures": ("/runs/summary", {"by": "cause", "unresolved": True, "countLimit": _MAX_COUNTED_RUNS}),
         "waits": ("/waits", {}),
         "stuckWorkflows": ("/workflows", {"stuck": True, "limit": _MAX_ROWS}),
+        "stuckCauses": ("/workflow-causes", {}),
         "breaches": ("/breaches", {"open": True, "limit": _MAX_ROWS}),
         "calendar": ("/occurrences", {"from": start_of("24h", client.now)}),
         **({"findings": ("/findings", {})} if principal["operator"] else {}),
+        **({"teams": ("/teams", {})} if principal["operator"] and not team else {}),
     }
     report: Item = {"team": team or principal["namespace"], "errors": {}}
     for section, (path, query) in requests.items():
         try:
             report[section] = client.get(path, **query)
         except Failure as failure:
-            report["errors"][section] = failure.message
+            if failure.exit_code != ExitCode.NOT_FOUND:  # an older server lacks the operation
+                report["errors"][section] = failure.message
+    teams = report.pop("teams", {}).get("items", ())
+    report["otherTeams"] = [row for row in teams if row["name"] != report["team"] and row["needsAttention"]]
     report["missed"] = report.pop("calendar", {}).get("missed", [])
     report["findings"] = [
         finding

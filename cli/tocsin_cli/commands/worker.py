@@ -71,7 +71,7 @@ def worker(
 def list_workers(
     output: Output = Format.TABLE, time: Time = TimeMode.RELATIVE, server: Server = None
 ) -> None:
-    """List running workers, with the hosts that they cannot reach."""
+    """List running workers, with their pools, their release and the hosts that they cannot reach."""
 
     with Client(server) as client:
         workers = client.get("/workers")["items"]
@@ -118,8 +118,9 @@ def _set_duty(workers: list[str], duty: Duty, output: Format | None, server: str
 
 def _table(clock: Clock) -> Table:
     columns: Columns = {
-        "ID": "workerId", "TIERS": lambda worker: ",".join(worker["tiers"]), "STATE": "duty", "RUNNING": "running",
-        "SLOTS": "slots", "STARTED": clock.column("startedAt"),
+        "ID": "workerId", "TIERS": lambda worker: ",".join(worker["tiers"]),
+        "POOLS": lambda worker: ",".join(worker.get("pools", ())), "RELEASE": lambda worker: worker.get("release"),
+        "STATE": "duty", "RUNNING": "running", "SLOTS": "slots", "STARTED": clock.column("startedAt"),
         "UNREACHABLE HOSTS": lambda worker: ", ".join(worker["hostsDown"]),
     }  # fmt: skip
     return table_of(columns)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -10,7 +11,7 @@ from urllib.parse import quote
 
 import typer
 
-from tocsin_cli import terminal
+from tocsin_cli import batch_actions, terminal
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
@@ -29,6 +30,7 @@ from tocsin_cli.options import (
     Wait,
     Yes,
     command_group,
+    option_group,
     range_of,
 )
 from tocsin_cli.views.emit import emit, table_of
@@ -188,13 +190,53 @@ def _decode_output(run: dict[str, Any]) -> dict[str, Any]:
     return opened(run)
 
 
-@app.command("list")
-def list_workflows(
+def workflow_filter(
     function: Annotated[str | None, typer.Option("--function", help="Workflows of this function.")] = None,
     parent: Annotated[
         str | None,
         typer.Option("--parent", metavar="WORKFLOW", help="Child workflows of this workflow."),
     ] = None,
+    stuck: Annotated[
+        bool,
+        typer.Option(
+            "--stuck", help="Live workflows whose activity keeps failing, or that no worker can execute."
+        ),
+    ] = False,
+    cause: Annotated[
+        str | None,
+        typer.Option("--cause", help="Stuck workflows with this cause, as `tocsin status` shows it."),
+    ] = None,
+    search: Annotated[
+        str | None, typer.Option("--search", metavar="TEXT", help="Workflows whose ID contains this text.")
+    ] = None,
+    label: Annotated[
+        list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Workflows with this label.")
+    ] = None,
+    release: Annotated[str | None, typer.Option("--release", help="Workflows of this release.")] = None,
+    start: From = None,
+    end: To = None,
+) -> dict[str, Any]:
+    """Return the options that select workflows as query parameters of GET /workflows."""
+    values = {
+        "workflow": function,
+        "parent": parent,
+        "stuck": stuck and "true",
+        "cause": cause,
+        "search": search,
+    }
+    values |= {"label": label, "release": release, **range_of(start, end)}
+    return {name: value for name, value in values.items() if value}
+
+
+def _resolved(client: Client, filters: dict[str, Any]) -> dict[str, Any]:
+    """Return the filters with the full ID of a parent that is given as a short run ID."""
+    return filters | ({"parent": client.run_id(filters["parent"])} if "parent" in filters else {})
+
+
+@app.command("list")
+@option_group("filters", workflow_filter)
+def list_workflows(
+    *,
     status: Annotated[
         str | None,
         typer.Option(
@@ -203,18 +245,7 @@ def list_workflows(
             "cancelled.",
         ),
     ] = None,
-    stuck: Annotated[
-        bool,
-        typer.Option(
-            "--stuck", help="Live workflows whose activity keeps failing, or that no worker can execute."
-        ),
-    ] = False,
-    search: Annotated[
-        str | None, typer.Option("--search", metavar="TEXT", help="Workflows whose ID contains this text.")
-    ] = None,
-    label: Annotated[
-        list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Workflows with this label.")
-    ] = None,
+    filters: dict[str, Any],
     limit: Limit = 50,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -228,17 +259,8 @@ def list_workflows(
     # The API filters by the status of the run, which does not show that a workflow is queued or paused.
     is_narrowed = "running" not in statuses and bool({"waiting", "paused"}.intersection(statuses))
     run_statuses = {*statuses, *LIVE} - {"paused"} if is_narrowed or "running" in statuses else statuses
-    filters: dict[str, Any] = {
-        "workflow": function,
-        "status": ",".join(sorted(run_statuses)) or None,
-        "label": label or None,
-    }
     with Client(server) as client:
-        filters |= {
-            "parent": parent and client.run_id(parent),
-            "search": search,
-            "stuck": "true" if stuck else None,
-        }
+        filters = _resolved(client, filters) | {"status": ",".join(sorted(run_statuses)) or None}
         items = client.items("/workflows", None if is_narrowed else limit, **filters)
         if is_narrowed:
             items = (item for item in items if {item["status"], status_of(item, item)}.intersection(statuses))
@@ -483,47 +505,102 @@ def _print_answer(
     emit([decrypt(answer["result"])], output if is_data else Format.JSON, name="", single=True)
 
 
+@dataclass(frozen=True)
+class Selection:
+    """Workflow that an action applies to, or the filters of many."""
+
+    workflow: str | None
+    filters: dict[str, Any]
+    expect: int | None
+    yes: bool
+
+
+@option_group("filters", workflow_filter)
+def selection_of(
+    workflow: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[WORKFLOW]",
+            help="ID of a workflow or of its run; default: the live workflows that the options select.",
+            show_default=False,
+        ),
+    ] = None,
+    *,
+    filters: dict[str, Any],
+    expect: batch_actions.Expect = None,
+    yes: Yes = False,
+) -> Selection:
+    """Return the selection of an action. Raises Failure (2)."""
+    if bool(workflow) == bool(filters):
+        detail = "given both by ID and by options" if workflow else "not selected"
+        raise usage(f"workflows are {detail}", "pass the ID of a workflow, or options such as --stuck")
+    if workflow:
+        batch_actions.check_count("workflow", 1, expect)
+    return Selection(workflow, filters, expect, yes)
+
+
 @app.command("cancel")
+@option_group("selection", selection_of)
 def cancel(
-    workflow: WorkflowArgument, reason: Reason = None, output: ChangeOutput = None, server: Server = None
-) -> None:
-    """Request cancellation of a workflow. Its code may clean up first; one that stays stuck needs `terminate`."""
-    _change(server, workflow, "cancel", {"reason": reason}, "cancellation requested:", output)
+    selection: Selection, reason: Reason = None, output: ChangeOutput = None, server: Server = None
+) -> int:
+    """Request cancellation of workflows. Their code may clean up first; one that stays stuck needs `terminate`."""
+    return _act(server, selection, "cancel", reason, "cancellation requested:", output)
 
 
 @app.command("terminate")
+@option_group("selection", selection_of)
 def terminate(
-    workflow: WorkflowArgument,
-    reason: Reason = None,
-    yes: Yes = False,
-    output: ChangeOutput = None,
-    server: Server = None,
+    selection: Selection, reason: Reason = None, output: ChangeOutput = None, server: Server = None
 ) -> int:
-    """Terminate a workflow immediately, without cleanup by its code. On a terminal, asks first."""
-    if terminal.interactive() and not terminal.confirm(f"Terminate {workflow} without its cleanup?", yes=yes):
+    """Terminate workflows immediately, without cleanup by their code. On a terminal, asks first."""
+    question = f"Terminate {selection.workflow} without its cleanup?"
+    if selection.workflow and terminal.interactive() and not terminal.confirm(question, yes=selection.yes):
         return ExitCode.NO
-    _change(server, workflow, "terminate", {"reason": reason}, "terminated", output)
-    return ExitCode.OK
+    return _act(server, selection, "terminate", reason, "terminated", output)
 
 
 @app.command("pause")
+@option_group("selection", selection_of)
 def pause(
-    workflow: WorkflowArgument, reason: Reason = None, output: ChangeOutput = None, server: Server = None
-) -> None:
-    """Pause a workflow before its next workflow task."""
-    _change(server, workflow, "pause", {"reason": reason}, "paused", output)
+    selection: Selection, reason: Reason = None, output: ChangeOutput = None, server: Server = None
+) -> int:
+    """Pause workflows before their next workflow task."""
+    return _act(server, selection, "pause", reason, "paused", output)
 
 
 @app.command("resume")
-def resume(workflow: WorkflowArgument, output: ChangeOutput = None, server: Server = None) -> None:
-    """Resume a paused workflow."""
-    _change(server, workflow, "resume", {}, "resumed", output)
+@option_group("selection", selection_of)
+def resume(selection: Selection, output: ChangeOutput = None, server: Server = None) -> int:
+    """Resume paused workflows."""
+    return _act(server, selection, "resume", None, "resumed", output)
 
 
 @app.command("retry-now")
-def retry_now(workflow: WorkflowArgument, output: ChangeOutput = None, server: Server = None) -> None:
-    """Start the next attempt of a workflow's activities that wait for their backoff."""
-    _change(server, workflow, "retry-now", {}, "retrying the activities of", output)
+@option_group("selection", selection_of)
+def retry_now(selection: Selection, output: ChangeOutput = None, server: Server = None) -> int:
+    """Start the next attempt of workflows and their activities that wait for a backoff or for matching code."""
+    return _act(server, selection, "retry-now", None, "retrying the activities of", output)
+
+
+def _act(
+    server: str | None,
+    selection: Selection,
+    action: str,
+    reason: str | None,
+    message: str,
+    output: Format | None,
+) -> int:
+    from tocsin.model.status import selection_for
+
+    if selection.workflow:
+        _change(server, selection.workflow, action, {"reason": reason}, message, output)
+        return ExitCode.OK
+    with Client(server) as client:
+        return batch_actions.apply_action(
+            client, "workflows", action, (), _resolved(client, selection.filters) | selection_for(action),
+            reason=reason, expect=selection.expect, yes=selection.yes, output=output,
+        )  # fmt: skip
 
 
 @app.command("reset")

@@ -20,7 +20,7 @@ def needs_attention(report: Item) -> bool:
         any(_items(report, section) for section in ("failures", "stuckWorkflows", "breaches"))
         or any(report.get("waits", {}).get(key) for key in ("count", "unfired"))
         or report.get("maintenance", {}).get("on")
-        or any(report[section] for section in ("missed", "findings", "errors"))
+        or any(report[section] for section in ("missed", "findings", "otherTeams", "errors"))
     )
 
 
@@ -34,19 +34,30 @@ def status_details(report: Item, clock: Clock, link: str) -> Details:
         "JOB": "jobName", "LEVEL": "level", "DEADLINE": clock.column("deadline"), "CAUSE": "cause", "RUN": "runId",
     }  # fmt: skip
     missed_columns: Columns = {"JOB": "jobName", "MISSED": "count", "LATEST": clock.column("lastTime")}
+    causes = _items(report, "stuckCauses")
+    cause_columns: Columns = {"PROBLEM": "title", "WORKFLOWS": "count", "CAUSE": "cause"}
+    team_columns: Columns = {"TEAM": "name", "FAILED": "failed", "STUCK": "stuck", "DELAYED": "delayed"}
     sections: dict[str, str | Cells | None] = {
         "Not checked": "\n".join(f"{section}: {error}" for section, error in report["errors"].items()),
         "Maintenance": _maintenance(report.get("maintenance", {}), clock),
         "Cluster": "\n".join(f"{item['seen']}\n  fix: {item['fix']}" for item in report["findings"]),
         **_table(f"Unresolved failures: {_total(report, 'failures')}", failure_columns, failures),
         "Overdue runs": _waits(report.get("waits", {}), clock),
+        **_table(f"Causes of stuck workflows: {_total(report, 'stuckCauses')}", cause_columns, causes),
         **_table("Stuck workflows", {"WORKFLOW": "workflowId", "PROBLEM": "problem"}, workflows),
         **_table("Open breaches of service levels", breach_columns, _items(report, "breaches")),
         **_table("Missed times of the last day", missed_columns, report["missed"]),
+        **_table("Other teams", team_columns, report["otherTeams"]),
     }
     commands = [f"tocsin failure list --cause {shlex.quote(group['cause'])}" for group in failures[:1]]
     commands += [f"tocsin workflow get {shlex.quote(item['workflowId'])}" for item in workflows[:1]]
-    verdict = "needs attention" if needs_attention(report) else "has nothing that needs attention"
+    commands += [f"tocsin status --team {row['name']}" for row in report["otherTeams"][:1]]
+    verdict = (
+        "needs attention"
+        if needs_attention(report | {"otherTeams": []})
+        else "has nothing that needs attention"
+    )
+    verdict += "; other teams have problems" if report["otherTeams"] else ""
     return Details(
         title=f"Team {report['team']} {verdict}", fields={}, sections=sections, commands=commands, link=link
     )

@@ -107,8 +107,10 @@ def _traceback(traceback: str | Item | None) -> str | None:
 
 
 def _input(workflow: Item) -> str:
-    lines = [json.dumps(value, ensure_ascii=False) for value in workflow["args"]]
-    lines += [f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in workflow["kwargs"].items()]
+    from tocsin.workflows.data import display_json
+
+    lines = [display_json(value) for value in workflow["args"]]
+    lines += [f"{name}={display_json(value)}" for name, value in workflow["kwargs"].items()]
     return value_text("\n".join(lines))
 
 

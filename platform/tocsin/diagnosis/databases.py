@@ -11,7 +11,7 @@ from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, counted, finding
 from tocsin.ids import format_job_id
 from tocsin.model.duration import span
-from tocsin.store.cluster import stalls
+from tocsin.store.cluster import stalls, teams
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.runs import backlog
 from tocsin.store.schema import days, kept_runs
@@ -267,10 +267,10 @@ def held(part: Part) -> Iterator[Finding]:
 
 def dead_runs(part: Part) -> Iterator[Finding]:
     """Check for permanently failed runs that have not been redriven or discarded."""
-    if count := _count(
-        part.conn, "dead_runs JOIN jobs USING (partition_id, job_id) WHERE deleted_at IS NULL"
-    ):
-        yield finding("dead_runs", f"{counted(count, 'run')} of shard {part.shard.name} failed permanently")
+    if counts := teams.failures(part.conn, part.settings.shards.partitions_of(part.shard)):
+        named = ", ".join(f"{count} of team {team}" for team, count in counts.most_common(10))
+        runs = f"{counted(counts.total(), 'run')} of shard {part.shard.name}"
+        yield finding("dead_runs", f"{runs} failed permanently: {named}")
 
 
 def notices(part: Part) -> Iterator[Finding]:

@@ -7,20 +7,13 @@ from collections.abc import Iterator
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.ids import partition_of_name
+from tocsin.store.cluster import teams
 from tocsin.store.shards.arrays import array
 from tocsin.store.workflows import listing, waits
 
 _MAX_NAMED = 5  # in one finding
 _MAX_TEAMS = 10
 _MAX_UPSTREAM_JOBS = 100_000  # of one shard
-# Index: runs_workflows, runs_queued, jobs_pkey. A superset: the list of workflows decides.
-_TEAMS = f"""
-SELECT DISTINCT j.namespace FROM (
-    SELECT partition_id, job_id FROM live_runs WHERE {waits.IS_STUCK_SQL}
-    UNION SELECT partition_id, job_id FROM ({waits.queued_runs_sql("SELECT partition_id FROM partitions")}) runs
-    WHERE {waits.is_unserved_sql("%s")}
-) r JOIN jobs j USING (partition_id, job_id)
-"""
 # Index: upstream_uses_name, jobs_pkey.
 _UPSTREAM_JOBS = f"""
 SELECT u.namespace, u.name, min(j.name) FROM upstream_uses u JOIN jobs j USING (partition_id, job_id)
@@ -47,11 +40,11 @@ def stuck_workflows(cluster: Cluster) -> Iterator[Finding]:
         return
     shards = cluster.settings.shards
     served = waits.served_queues(shards)
-    arguments = (None if served is None else list(served),)
-    teams = {
-        team for conn in cluster.databases.values() for (team,) in conn.execute(_TEAMS.encode(), arguments)
-    }
-    for team in sorted(teams)[:_MAX_TEAMS]:
+    counts = [
+        teams.stuck_workflows(conn, shards.partitions_of(shard), served)
+        for shard, conn in cluster.databases.items()
+    ]
+    for team in sorted(set().union(*counts))[:_MAX_TEAMS]:
         conditions = listing.WorkflowFilter(namespace=team, is_stuck=True)
         if stuck := [item.workflow_id for item in listing.page(shards, conditions, None, _MAX_NAMED + 1)]:
             yield finding("workflows_stuck", f"stuck workflows of team {team}: {_listed(stuck)}")

@@ -35,6 +35,7 @@ class Scope(StrEnum):
     READ = "read"
     WRITE = "write"
     ADMIN = "admin"
+    ALL_TEAMS = "all_teams"  # reads data of all teams: requires an operator with any role
     CLUSTER = "cluster"  # concerns all teams: requires an admin of the operators' team
 
 
@@ -57,6 +58,8 @@ class Principal:
 
     def may(self, scope: Scope) -> bool:
         """Return whether an operation with this scope is allowed."""
+        if scope is Scope.ALL_TEAMS:
+            return self.operator
         if scope is Scope.CLUSTER:
             return self.operator and self.role is Role.ADMIN
         return scope is Scope.PUBLIC or scope in _ROLES[self.role]

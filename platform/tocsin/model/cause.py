@@ -1,6 +1,6 @@
 """Causes of failures, such as `http_status api.example.com 503`: reason, target and detail. Pure.
 
-`store/runs/causes.py` computes them.
+`store/runs/causes.py` computes them, and `store/workflows/waits.py` those of stuck workflows.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ _DETAILED: dict[str, tuple[str, str]] = {
     Reason.PERMANENT: ("{}", "in"),
 }
 NO_DETAIL = "-"
+# The exception that an activity or a child has raised, if a workflow has only passed it on.
+EXCEPTION_CLASS = r"^(?:ActivityError: \S+ failed: )*([A-Za-z_][\w.]{0,79})(?::|$)"
 
 REASONS: dict[str, str] = {
     Reason.HTTP_STATUS: "Target responded with an error",

@@ -30,11 +30,12 @@ _TITLES = {
     "queue_full": "Dropped from a full queue",
     "overlap": "Skipped for a run that hangs",
     "no_worker": "Waiting without a worker",
+    "stuck": "Workflow stuck",
     "output": "Output",
     "breach": "Service level missed",
     "pause": "Paused",
 }
-_KINDS_WITH_RUN = ("failure", "backfill", "upstream", "queue_full", "overlap", "no_worker", "output")
+_KINDS_WITH_RUN = ("failure", "backfill", "upstream", "queue_full", "overlap", "no_worker", "stuck", "output")
 LOST_TIMES = ("missed", "upstream", "queue_full", "overlap")  # kinds of events whose runs are not made up for
 _CLOSE_REASONS = {
     "recovered": "recovered",

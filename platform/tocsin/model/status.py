@@ -158,3 +158,9 @@ SERVER_FIELDS = frozenset(
 POSTPONED = "the job was postponed"  # error of the run of a time that an edit of `at` has replaced
 # End of the error of a run whose Celery task or accepted HTTP call outlives its timeout or cancellation.
 NOT_STOPPED = "the work was not stopped and may still be running"
+
+
+def selection_for(action: str) -> dict[str, str]:
+    """Return the parameters of GET /workflows for the workflows to which an action applies."""
+    paused = {"resume": "true", "pause": "false", "retry-now": "false"}.get(action)
+    return {"status": ",".join(sorted(LIVE))} | ({"paused": paused} if paused else {})

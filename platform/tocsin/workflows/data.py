@@ -381,3 +381,10 @@ def details_of(error: BaseException) -> Any:
         return to_json(getattr(error, "details", None))
     except Exception:  # a library may store any object in this attribute
         return None
+
+
+def display_json(value: Any, indent: int | None = None) -> str:
+    """Return a stored value as JSON for people; an argument from a command line appears as it was typed."""
+    if isinstance(value, dict) and value.keys() == {TYPED}:
+        return str(value[TYPED])
+    return json.dumps(value, ensure_ascii=False, indent=indent)

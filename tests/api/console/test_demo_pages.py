@@ -21,7 +21,7 @@ from tocsin_cli.dev.target import Target
 SIZE_LIMITS = {"document": 100_000, "script": 30_000, "stylesheet": 30_000}
 LISTS = (
     "", "runs", "runs?tab=unresolved", "jobs", "workflows", "calendar", "delayed", "system", "search?q=order",
-    "new-job", "start-workflow", "runs/unknown",
+    "new-job", "start-workflow", "runs/unknown", "workflows?tab=stuck",
 )  # fmt: skip
 JOBS = ("nightly-close", "transform", "nightly-close/edit", "nightly-close/run", "nightly-close/backfills")
 RUNS = ("db-backup", "reconcile")

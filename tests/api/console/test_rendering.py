@@ -82,16 +82,28 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
 
 
 @pytest.mark.slow
-def test_operator_looks_at_another_team_and_returns(console: Console) -> None:
+def test_operator_sees_the_failure_of_another_team_and_visits_it(console: Console) -> None:
     name, _ = console.failed()
-    page = console.open(f"runs?name={name}")
-    page.locator(".top summary").click()
-    page.get_by_label("Look at another team").fill("search")
-    page.get_by_role("button", name="Switch").click()
+    client = console.platform.client
+    token = client.post("/tokens", json={"name": "ci", "team": "search", "role": "editor"}).json()["token"]
+    headers = {"authorization": f"Bearer {token}"}
+    job = {"name": "reindex", "task": {"http": {"url": f"{console.receiver.url}/status/400"}}}
+    client.post("/jobs", json=job, headers=headers).raise_for_status()
+    client.post("/jobs/name:reindex/runs", headers=headers).raise_for_status()
+    console.platform.wait(lambda: client.get("/dead-letters", headers=headers).json()["items"])
+    assert "billing" not in client.get("/ui/", headers=headers).raise_for_status().text
+
+    page = console.open()
+    expect(page.get_by_role("heading", level=1)).to_contain_text("1 other team needs attention")
+    expect(page.locator("#team-search td")).to_have_text(["search", "1", "0", "0"])
+    page.get_by_role("button", name="search", exact=True).click()
     expect(page.get_by_text("You are looking at the team search")).to_be_visible()
+    expect(page.get_by_role("link", name="reindex")).to_be_visible()
     expect(page.get_by_role("link", name=name)).to_have_count(0)
-    page.get_by_role("button", name="Back to your team").click()
+    page.get_by_role("button", name="billing", exact=True).click()
     expect(page.locator(".top summary")).to_have_text("billing")
+    expect(page.get_by_text("You are looking at")).to_have_count(0)
+    client.delete("/jobs/name:reindex", headers=headers).raise_for_status()
 
 
 @pytest.mark.slow

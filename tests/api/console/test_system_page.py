@@ -167,3 +167,14 @@ def test_operator_activates_a_release(console: Console) -> None:
     expect(section.get_by_role("row").filter(has_text="Can be stopped")).to_contain_text("shop-1.4")
     for worker in workers:
         worker.terminate()
+
+
+def test_workers_show_their_pools_and_nodes_their_partitions(console: Console) -> None:
+    console.platform.database.execute(
+        "INSERT INTO workers (worker_id, tiers, queues, release, slots, expires_at) VALUES ('old', '{default}',"
+        " '{tocsin.default.gpu,tocsin.workflow.default.video@shop-1~4}', 'shop-1.4', 1, 'infinity')"
+    )
+    page = console.open("system")
+    console.platform.database.execute("DELETE FROM workers WHERE worker_id = 'old'")
+    expect(page.locator("#worker-old")).to_contain_text(re.compile(r"gpu\s*video\s*shop-1.4"))
+    expect(page.get_by_role("region", name="Nodes")).to_contain_text(re.compile(r"firing\s*1,024"))

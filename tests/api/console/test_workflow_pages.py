@@ -436,3 +436,61 @@ def test_notification_of_an_old_workflow_leads_to_the_line_and_the_repair(
     platform.wait_for_end(platform.client.get(f"/workflows/{order}").json()["runId"])
     assert len(console.receiver.requests(lambda request: not request.body and order in str(request))) == 2
     platform.client.delete(f"/jobs/{job}?runs=cancel")
+
+
+@pytest.mark.slow
+def test_stuck_workflows_of_a_cause_are_changed_together(console: Console, start: Start) -> None:
+    names = [start("onboard", account)[0] for account in ("acme", "globex")]
+    client = console.platform.client
+    console.platform.wait(
+        lambda: len(client.get("/workflows?stuck=true&search=onboard-").json()["items"]) == 2
+    )
+    page = console.open()
+    card = page.locator("article", has_text="ConnectionError in workflows.stuck.verify")
+    expect(card.get_by_role("link", name="Retry 2 now…")).to_be_visible()
+    expect(page.locator("[id^=finding-workflows_stuck]")).to_have_count(0)
+
+    page.goto(f"{console.url}workflows?tab=stuck&q=onboard-")
+    page.get_by_role("link", name="Pause all…").click()
+    assert accessibility_faults(page) == []
+    page.get_by_role("button", name="Pause 2 workflows").click()
+    expect(page.get_by_role("status")).to_have_text("Paused 2 workflows.")
+    page.get_by_role("link", name="Paused").click()
+    page.get_by_role("link", name="Resume all…").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Resume 2 workflows?")
+    client.post(f"/workflows/{names[0]}/resume").raise_for_status()
+    page.get_by_role("button", name="Resume 2 workflows").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Changed 1 of 2 workflows")
+    assert client.get("/workflows?paused=true&search=onboard-").json()["items"] == []
+
+
+@pytest.mark.slow
+def test_workflow_is_found_by_its_label_and_its_steps_unfold(console: Console, start: Start) -> None:
+    name, run = start("offer", HOSTILE, {"tocsin/typed": "true"})
+    client = console.platform.client
+    console.platform.wait(lambda: client.get("/workflows", params={"parent": name}).json()["items"])
+    page = console.open("workflows")
+    child = page.get_by_role("link", name=f"{name}/")
+    expect(page.get_by_role("link", name=name, exact=True)).to_be_visible()
+    expect(child).to_have_count(0)
+    page.get_by_role("link", name="Show children").click()
+    expect(child).to_be_visible()
+    page.get_by_label("until").fill("2020-01-01T00:00")
+    page.get_by_role("button", name="Search").click()
+    expect(page.get_by_text("No workflow matches these filters")).to_be_visible()
+
+    page.goto(f"{console.url}search?q=label:customer%3Dc-42")
+    page.get_by_role("link", name=name, exact=True).click()
+    expect(page.get_by_role("region", name="Input")).to_contain_text(re.compile(r",\s+true$"))
+    page.locator(".unfold summary").first.click()
+    expect(page.locator(".unfold pre").last).to_contain_text("total of")
+    with page.expect_response(page.url):  # a live update
+        pass
+    expect(page.locator(".unfold pre")).to_have_count(2)
+
+    page.get_by_role("link", name="History").click()
+    events = client.get(f"/workflows/{run}/history").json()["items"]
+    expect(page.locator("td.number")).to_have_text([str(event["number"]) for event in reversed(events)])
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download").click()
+    assert [json.loads(line) for line in download.value.path().read_text().splitlines()] == events

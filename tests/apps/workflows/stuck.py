@@ -89,3 +89,15 @@ async def onboard_patiently() -> None:
     await verify.with_options(
         retry_policy={"maxAttempts": 4, "initial": "1h", "max": "1h", "jitter": "none"}
     )("acme")
+
+
+@activity
+def quote(customer: str) -> list[str]:
+    return [*(f"line {number}" for number in range(60)), f"total of {customer}"]
+
+
+@workflow
+async def offer(customer: str, is_draft: bool = False) -> None:
+    workflow.set_labels(customer="c-42")
+    await quote(customer)
+    await approve.child(customer)

@@ -24,6 +24,7 @@ from tests.support.relay import Relay
 from tests.support.shards import away
 from tocsin import Client
 from tocsin.store.schema import days
+from tocsin_cli import main
 
 pytestmark = pytest.mark.slow
 
@@ -110,6 +111,8 @@ def test_alerts_fire_and_resolve(
     broken = platform.create("broken", f"{receiver.url}/status/400", retryPolicy={"maxAttempts": 1})
     platform.wait_for_end(platform.trigger(broken))
     cluster.wait_for("TocsinDeadLettersGrow")
+    cluster.wait_for("TocsinFailuresUnresolved")
+    platform.client.post("/dead-letters/discard", json={"filter": {}, "expect": 1}).raise_for_status()
     cluster.wait_for_quiet()
 
     cluster.worker.kill()
@@ -121,6 +124,48 @@ def test_alerts_fire_and_resolve(
         "UPDATE workers SET expires_at = expires_at - interval '10 minutes' WHERE expires_at < clock_timestamp()"
     )
     cluster.wait_for_quiet()
+
+
+@pytest.mark.parametrize("count", [3, pytest.param(1000, marks=pytest.mark.long)])
+def test_bad_deployment_raises_an_alert_and_one_action_repairs_it(
+    cluster: Cluster, shard_urls: list[str], count: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    platform, client = cluster.platform, cluster.platform.client
+    environment = workflow_load.environment() | {
+        "TOCSIN_WORKFLOWS": "workflows.payments",
+        "TOCSIN_POOLS": "shop",
+    }
+    bad_worker = platform.worker(**environment, BAD_DEPLOYMENT="1")
+    for number in range(count):
+        body = {"workflow": "workflows.payments.pay", "args": [number], "pool": "shop"}
+        client.post("/workflows", json=body).raise_for_status()
+
+    def backoffs_are_long() -> bool:
+        """Postpone each fourth attempt, as if the activity had been failing for hours."""
+        statement = (
+            "UPDATE triggers SET fire_at = now() + interval '1 hour' WHERE kind = 'run' AND attempt > 3"
+        )
+        postponed_count = 0
+        for url in shard_urls:
+            with psycopg.connect(libpq(url)) as conn:
+                postponed_count += conn.execute(statement).rowcount
+        return postponed_count == count
+
+    platform.wait(backoffs_are_long)
+    cluster.wait_for("TocsinWorkflowsStuck")
+    platform.wait(
+        lambda: cluster.prometheus.query(f'sum(tocsin_workflows_stuck{{team="default"}}) == {count}')
+    )
+    bad_worker.terminate()
+    platform.worker(**environment)
+    assert client.get("/workflow-counts").json()["stuck"]["count"] == count
+
+    server = str(client.base_url).removesuffix("/").removesuffix("/v1")
+    assert main.run(["workflow", "retry-now", "--stuck", "--expect", str(count), "--server", server]) == 0
+    assert f"retried: {count} workflows" in capsys.readouterr().err.replace(",", "")
+    platform.wait(lambda: not client.get("/workflow-counts").json()["running"]["count"])
+    assert len(client.get("/workflows?status=succeeded&limit=1000").json()["items"]) == count
+    platform.wait(lambda: "TocsinWorkflowsStuck" not in cluster.prometheus.firing())
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-// Live updates, copy buttons and the browser's time zone. All pages work without this script.
+// Live updates, copy buttons, unfolding steps and the browser's time zone. All pages work without this script.
 "use strict";
 
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone || "UTC";
@@ -59,6 +59,18 @@ document.addEventListener("keydown", (event) => {
   if (target) { target.focus(); event.preventDefault(); }
 });
 
+// Replace the link in an unfolded step with the content of its page. The link stays if that fails.
+async function loadStep(details) {
+  const address = details.dataset.load;
+  if (!details.open || !address || details.dataset.loaded === address) return;
+  const response = await fetch(address, { headers: { accept: "text/html" } }).catch(() => null);
+  const step = response?.ok && new DOMParser().parseFromString(await response.text(), "text/html").getElementById("step");
+  if (!step || details.dataset.load !== address) return;
+  details.lastElementChild.replaceChildren(...step.childNodes);
+  details.dataset.loaded = address;
+}
+document.addEventListener("toggle", (event) => loadStep(event.target), true);
+
 const key = (node) => node.id || node.getAttribute?.("aria-labelledby") || "";
 
 // Update `old` to match `fresh`. Nodes with the same ID, and unchanged nodes, keep their focus, checkboxes, open menus
@@ -74,6 +86,7 @@ function update(old, fresh) {
   }
   // An open confirmation must keep the number that the user is reading; the server refuses it if it is outdated.
   if (old.matches("details.confirm[open]")) return;
+  if (old.dataset.loaded && old.dataset.loaded === fresh.dataset.load) return;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const named = new Map([...old.children].filter(key).map((child) => [key(child), child]));
@@ -131,6 +144,7 @@ function updatePage(page) {
     (old.hasAttribute("data-rows") ? updateRows : update)(old, fresh);
   }
   for (const log of document.querySelectorAll("[data-follow]")) if (!scrolledUp.includes(log)) log.scrollTop = log.scrollHeight;
+  for (const details of document.querySelectorAll("details[data-load]")) loadStep(details);
   if (focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
 }
 

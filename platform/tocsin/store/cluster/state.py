@@ -1,4 +1,4 @@
-"""State of a shard for the metrics: overdue triggers, waiting and failed runs, live and lost workers.
+"""State of a shard for the metrics: overdue triggers, waiting and failed runs, stuck workflows, and workers.
 
 One node reads it for the whole cluster (`beatshard/services/cluster_state.py`); docs/operation/monitoring.md uses the
 same names. The cost is one index entry for everything that waits, and one row per run: almost nothing on an idle
@@ -7,6 +7,7 @@ system, a second for a million.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -14,12 +15,14 @@ from datetime import timedelta
 from psycopg import Connection
 
 from tocsin.model.status import Tier
+from tocsin.store.cluster import teams
 from tocsin.store.concurrency import queue
 from tocsin.store.concurrency.queue import WaitingRuns
 from tocsin.store.delayed.sql import SHARD_COUNTS
 from tocsin.store.schema import days
 from tocsin.store.shards import snapshots
 from tocsin.store.shards.connections import session_settings
+from tocsin.store.workflows.stuck import ServedQueues
 
 OVERDUE_SECONDS = 10.0  # after which a trigger that was not fired counts as overdue
 REMEMBERED = timedelta(minutes=10)  # how long a lost worker is reported
@@ -52,14 +55,6 @@ SELECT tier, 'waiting', count(*), 0 FROM live_runs
 WHERE limited AND status = 'waiting' AND partition_id = ANY(%(partitions)s) GROUP BY tier
 """
 
-# Index: dead_runs_pkey, jobs_pkey. Cost: one index entry per run, and one row per job.
-_DEAD_RUNS = """
-SELECT coalesce(sum(d.runs), 0)::int8 FROM (
-    SELECT partition_id, job_id, count(*) AS runs FROM dead_runs WHERE partition_id = ANY(%(partitions)s)
-    GROUP BY 1, 2
-) d JOIN jobs j USING (partition_id, job_id) WHERE j.deleted_at IS NULL
-"""
-
 # First shard only; both tables are small. A worker that shuts down normally removes its row.
 _CLUSTER = """
 SELECT (SELECT count(*) FROM dead_messages),
@@ -78,7 +73,9 @@ class ShardState:
     oldest_due: float = 0.0
     runs: dict[tuple[Tier, str], int] = field(default_factory=dict)  # by tier and state
     oldest_queued: dict[Tier, float] = field(default_factory=dict)
-    dead_runs: int = 0
+    teams: list[str] = field(default_factory=list)
+    failures: Counter[str] = field(default_factory=Counter)  # unresolved ones, by team
+    stuck_workflows: Counter[str] = field(default_factory=Counter)  # by team
     awaiting_permit: list[WaitingRuns] = field(default_factory=list)  # runs that wait for a limit
     delayed: dict[str, int] = field(default_factory=dict)  # tasks that are not sent yet, by status
     oldest_delayed: float = 0.0  # time since the oldest of them was due, without the failed ones
@@ -95,7 +92,9 @@ class ClusterState:
     lost_workers: int = 0  # disappeared within REMEMBERED without shutting down
 
 
-def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -> ShardState:
+def read_shard(
+    conn: Connection, partitions: Collection[int], days_ahead: int, served: ServedQueues = None
+) -> ShardState:
     """Return the state of these partitions; the connection must have the settings of SESSION."""
     arguments = {"partitions": sorted(partitions), "grace": timedelta(seconds=OVERDUE_SECONDS)}
     state = ShardState(partitions=len(partitions))
@@ -106,7 +105,10 @@ def read_shard(conn: Connection, partitions: Collection[int], days_ahead: int) -
             if status == "queued":
                 state.oldest_queued[Tier(tier)] = age
         state.awaiting_permit = queue.waiting_runs(conn)
-        ((state.dead_runs,),) = conn.execute(_DEAD_RUNS, arguments).fetchall()
+        state.teams = teams.names(conn)
+        # Without a limit, because an alert watches the growth of the total.
+        state.failures = teams.failures(conn, partitions, limit=None)
+        state.stuck_workflows = teams.stuck_workflows(conn, partitions, served)
         for status, count, age in conn.execute(SHARD_COUNTS):
             state.delayed[status] = count
             if status != "failed":

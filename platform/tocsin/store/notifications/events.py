@@ -1,6 +1,6 @@
 """Events of jobs, read in the shards of the jobs. Their ends are in `recoveries`, and the notices in `records`.
 
-The key of each failure, skipped or unserved run, gap, breach, pause and output is added to `job_events` in the
+The key of each failure, skipped, unserved or stuck run, gap, breach, pause and output is added to `job_events` in the
 transaction that writes the record, so it does not matter when that commits. A node marks the rows of a team as a
 batch, adds the batch to the notices, and deletes it. Thousands of failures become one row for each job, cause and
 channel. No message is sent from the transaction that ends a run.
@@ -81,6 +81,10 @@ _OTHER_RECORDS = f"""
         SELECT k.scheduled_at, NULL, k.created_at, 'missed', 'no_worker', 'no_worker',
                'no worker serves its pool', 1, NULL
         WHERE k.source = 'no_worker'
+        UNION ALL
+        SELECT k.scheduled_at, NULL, k.created_at, 'missed', 'stuck', 'stuck',
+               'an activity keeps failing, or no worker has code that fits', 1, NULL
+        WHERE k.source = 'stuck'
     ) details WHERE k.source NOT IN ('failure', 'skip', 'output')"""
 # One run for each day with events.
 _DAYS = f"SELECT DISTINCT ON (date_trunc('day', scheduled_at, 'UTC')) job_id, scheduled_at FROM ({_KEYS}) k"
@@ -115,7 +119,7 @@ SELECT channel, left(concat_ws(' ', CASE WHEN e.kind = 'backfill' THEN e.kind EN
        coalesce(sum(e.count) FILTER (WHERE e.level = 'start'), 0)::int8 AS late_starts,
        coalesce(sum(e.count) FILTER (WHERE e.level = 'succeed'), 0)::int8 AS late_successes,
        bool_or(j.extras #> '{{notify,on}}' ? 'recovery') AS closing,
-       bool_or(e.kind NOT IN ('pause', 'no_worker')
+       bool_or(e.kind NOT IN ('pause', 'no_worker', 'stuck')
                AND (e.kind <> 'failure' OR j.paused AND e.since > j.updated_at)) AS is_lasting
 FROM records e
 JOIN jobs j ON j.partition_id = e.partition_id AND j.job_id = e.job_id

@@ -10,14 +10,12 @@ from typing import Any
 
 from sqlalchemy import Text, case, cast, func, literal_column, null, select
 
-from tocsin.model.cause import NO_DETAIL
+from tocsin.model.cause import EXCEPTION_CLASS, NO_DETAIL
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.run_sql.targets import TARGET_SQL
 from tocsin.store.schema.tables import jobs
 
 _UPSTREAM_SQL = """translate(j.extras #>> '{after,jobs}', '[]" ', '')"""
-# The exception that an activity or a child has raised, if a workflow has only passed it on.
-_EXCEPTION_CLASS = r"^(?:ActivityError: \S+ failed: )*([A-Za-z_][\w.]{0,79})(?::|$)"
 MAX_CAUSE = 300  # characters
 
 
@@ -49,7 +47,7 @@ def cause_of(run: Any) -> Any:
         (reason == Reason.EXIT_CODE, _part_of_error(run, r"code (\d{1,3})")),
         (
             reason.in_((Reason.RAISED, Reason.PERMANENT)),
-            _part_of_error(run, _EXCEPTION_CLASS),
+            _part_of_error(run, EXCEPTION_CLASS),
         ),
     )
     return (

@@ -23,7 +23,7 @@ from functools import cache, partial
 from typing import Any, Literal, get_args
 from uuid import UUID
 
-from sqlalchemy import Connection, null, select, true, union_all
+from sqlalchemy import Connection, func, null, select, true, union_all
 
 from tocsin.clock import to_micros
 from tocsin.config.task_kinds import WORKFLOW
@@ -273,9 +273,28 @@ def _unresolved(
     return select(*columns(run), latest.c.failed_at).select_from(latest.join(run, true()))
 
 
-def _held(conn: Connection, namespace: str, criteria: list[Any], columns: Columns, limit: int) -> Any:
+def delayed_by_team(conn: Connection, partitions: list[int] | None, before: datetime) -> Counter[str]:
+    """Count the runs that were due before a time and still wait, at most MAX_COUNTED_RUNS of all teams together."""
+    recent.read_by_index(conn)
+    run = live_runs.c
+    # A retry, an activity or a woken workflow has an old scheduled time, and the sweep renews `fired_at`.
+    is_unbegun = run.started_at.is_(None) & (run.task_kind != WORKFLOW) & (run.created_at < before)
+    criteria = [
+        jobs.c.deleted_at.is_(None),
+        true() if partitions is None else run.partition_id.in_(partitions),
+        (run.status != RunStatus.QUEUED) | (run.fired_at < before) | is_unbegun,
+        *reading.conditions(RunFilter(before=before, is_held=True), live_runs),
+    ]
+    held = _held(conn, None, criteria, lambda _: [jobs.c.namespace], MAX_COUNTED_RUNS).subquery()
+    counts = conn.execute(select(held.c.namespace, func.count().label("runs")).group_by(held.c.namespace))
+    return Counter({row.namespace: row.runs for row in counts})
+
+
+def _held(conn: Connection, namespace: str | None, criteria: list[Any], columns: Columns, limit: int) -> Any:
     """Return the query for runs that wait for a worker, an earlier run of their job, a limit or an upstream job."""
-    limit_keys = [key for key in queue.limit_keys(driver(conn)) if key.startswith(f"{namespace}/")]
+    prefix = f"{namespace}/" if namespace else ""
+    limit_keys = [key for key in queue.limit_keys(driver(conn)) if key.startswith(prefix)]
+    of_team = [upstream_waits.c.namespace == namespace] if namespace else []
 
     def listed_in(table: Any) -> Any:
         return table.join(live_runs, same_key(table, live_runs, "scheduled_at"))
@@ -285,7 +304,7 @@ def _held(conn: Connection, namespace: str, criteria: list[Any], columns: Column
         (live_runs, [status == "queued"]),
         (live_runs, [live_runs.c.limited, status == "waiting", reason.is_distinct_from("limit")]),
         (listed_in(gate_queue), [gate_queue.c.gate.in_(limit_keys)]),
-        (listed_in(upstream_waits), [upstream_waits.c.namespace == namespace, reason == "upstream"]),
+        (listed_in(upstream_waits), [*of_team, reason == "upstream"]),
     )
     parts = (
         select(*columns(live_runs))

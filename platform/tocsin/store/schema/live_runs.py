@@ -40,6 +40,9 @@ COLUMNS = (
     "lease_expires_at", "reason", "error", "suspension", "past_attempts", "poll_url", "rerun_of", "stands_for",
     "account", "own", "labels", "release", "is_pinned",
 )  # fmt: skip
+# First column of the index runs_workflows: `live`, `failed` or `cancelled` for workflows, `troubled` for a workflow
+# or activity that may be stuck (`store/workflows/stuck.py`). One index for all, because each one slows every write.
+WORKFLOW_STATE_SQL = "workflow_state(task_kind, status, reason, attempt, own)"
 _BATCH = 1000  # runs that are copied in one transaction
 _TRIES = 100
 _PAUSE = 0.05  # seconds between two tries

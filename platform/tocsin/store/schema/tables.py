@@ -36,6 +36,7 @@ from sqlalchemy.dialects.postgresql import ARRAY, JSONB, UUID
 
 from tocsin.store.schema.kept_runs import LATE_SQL
 from tocsin.store.schema.live_runs import COLUMNS as LIVE_COLUMNS
+from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
 from tocsin.store.schema.old_rows import ONE_OFF_SQL
 
 metadata = MetaData()
@@ -46,9 +47,6 @@ UNUSUAL_SQL = "status IN ('failed', 'cancelled', 'skipped')"
 # `lower` hides an index from statements that test the status itself: those of nodes must find runs by their keys.
 PENDING_SQL = "lower(status) IN ('scheduled', 'waiting')"
 SUCCEEDED_SQL = "lower(status) = 'succeeded'"
-# First column of the index runs_workflows: `live`, `failed` or `cancelled` for workflows, `troubled` for a workflow
-# or activity that may be stuck (`store/workflows/waits.py`). One index for all, because each one slows every write.
-WORKFLOW_STATE_SQL = "workflow_state(task_kind, status, reason, attempt, own)"
 
 
 def _key() -> tuple[Column[Any], Column[Any]]:
@@ -398,6 +396,7 @@ workflows = Table(
     # Of a link: the workflow that it stands for; see `store/workflows/links.py`.
     Column("linked_job", UUID(as_uuid=True)),
     Column("linked_at", Instant),
+    Column("is_stuck_notified", Boolean),  # it or a child was stuck, and its job has `notify`; NULL: no
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index("workflows_team", "namespace", "is_current", "started_at", "job_id", "scheduled_at"),
     Index("workflows_current", "job_id", postgresql_where=text("is_current AND path = ''")),

@@ -27,6 +27,10 @@ _STOP_GRACE = f"""coalesce((coalesce(r.own -> 'task', a.task) -> {_KIND} ->> 'st
     CASE WHEN {_KIND} = 'kubernetes' THEN {OVERTIME_SECONDS} + 60
          WHEN {_KIND} IN ('command', 'docker', 'function') THEN 10 ELSE 0 END) * interval '1 second'"""
 
+# A stuck workflow `r` keeps its problem while a worker tries it, so that counts and alerts do not flap.
+_STAYS_STUCK = """r.reason = 'handed_over' AND r.task_kind = 'workflow' AND r.suspension IS NULL
+    AND r.attempt_started_at < c.now - interval '5 s'"""
+
 
 def _hold_of(run: str) -> str:
     """Return a query for the unread `pause` or `cancel` of the workflow that has created a run. Index: workflow_inbox_pkey."""
@@ -62,7 +66,8 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = a.t
                SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
                AND l.scheduled_at = r.scheduled_at AND ON_DAYS(l.scheduled_at) AND l.reason = 'lease_expired') END) < 2
                THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END,
-       reason = NULL, error = NULL, traceback = NULL, http_status = NULL, suspension = NULL,
+       reason = CASE WHEN {_STAYS_STUCK} THEN r.reason END, error = CASE WHEN {_STAYS_STUCK} THEN r.error END,
+       traceback = NULL, http_status = NULL, suspension = NULL,
        deadline_at = greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END,
                      least(coalesce(r.poll_until, c.now + {_STOP_GRACE} + coalesce(
                                (r.own ->> 'timeoutSec')::float8 * interval '1 second', a.timeout_us * interval '1 microsecond')),

@@ -4,7 +4,7 @@ The table `workflows` has the order and the IDs, and `runs` has the status. A li
 the fewest other workflows, and reads their runs until its page is full. Failed and cancelled children of a run that
 was repaired or started over are listed only by their parent.
 
-Weakness: a label or a function that few workflows of a large team have is found by reading many rows.
+Weakness: a label, release, cause or function that few workflows of a large team have is found by reading many rows.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import CHILDREN_SPAN, MAX_DAYS, Days, read_in_groups, scan
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import listing_sql as sql
-from tocsin.store.workflows import lookup, waits
+from tocsin.store.workflows import lookup, stuck, waits
 
 FEW_WORKFLOWS = 500  # a filter that leaves no more is applied to all of them, without an index of the status
+CAUSE_CHUNK = 500  # stuck workflows that are read together to find those with a cause
 SCAN_FACTOR = 2  # runs that a count reads for each workflow that it may count
 # Values of WORKFLOW_STATE_SQL. Those of ended workflows are their statuses.
 _LIVE_STATES = ("live", "troubled")
@@ -52,7 +53,18 @@ class WorkflowFilter:
     end: datetime | None = None
     parent: str | None = None  # ID of the parent workflow
     search: str | None = None  # part of the ID of the top-level workflow, in any case
+    release: str | None = None
+    has_children: bool = True  # False leaves children out, except from the stuck ones and those of a `parent`
+    is_paused: bool | None = None
     is_stuck: bool = False
+    cause: str | None = None  # of stuck workflows; see `Wait.cause`
+
+    @property
+    def state_arguments(self) -> dict[str, Any]:
+        """Arguments of the statements that differ between the counts of one filter."""
+        # A stuck child is listed instead of its parent.
+        has_children = self.has_children or self.is_stuck or self.parent is not None
+        return {"statuses": list(self.statuses), "has_children": has_children}
 
     @property
     def states(self) -> list[str]:
@@ -74,6 +86,11 @@ class ListedWorkflow:
     wait: waits.Wait | None = None  # of a live workflow
 
     @property
+    def cause(self) -> str | None:
+        """Return the cause if the workflow is stuck."""
+        return self.wait.cause(self.row.workflow) if self.wait else None
+
+    @property
     def position(self) -> Position:
         """Return the position in the order of the list."""
         return self.row.begun_at, self.row.job_id, self.row.scheduled_at
@@ -90,11 +107,14 @@ def page(
     served = waits.served_queues(shards)
 
     def read(conn: Connection) -> list[ListedWorkflow]:
-        workflows = [
-            _listed(row) for row in islice(_Search(conn, conditions, served).rows(before, limit), limit)
-        ]
-        live = waits.of(conn, [item.key for item in workflows if item.row.status in LIVE], served)
-        return [replace(item, wait=live.get(item.key)) for item in workflows]
+        size = limit if conditions.cause is None else max(limit, CAUSE_CHUNK)
+        rows = _Search(conn, conditions, served).rows(before, size)
+        matches: list[ListedWorkflow] = []
+        while len(matches) < limit and (chunk := [_listed(row) for row in islice(rows, size)]):
+            live = waits.of(conn, [item.key for item in chunk if item.row.status in LIVE], served)
+            workflows = (replace(item, wait=live.get(item.key)) for item in chunk)
+            matches += [item for item in workflows if conditions.cause in (None, item.cause)]
+        return matches[:limit]
 
     if conditions.parent is not None:
         partition = lookup.partition_of(conditions.parent, conditions.namespace)
@@ -130,7 +150,7 @@ def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> dict[str,
         counts = [
             (state, *search.count(of_state, limit * SCAN_FACTOR)) for state, of_state in filters.items()
         ]
-        return [*counts, ("stuck", 0, bool(conn.exec_driver_sql(sql.reads_all_queued_runs()).scalar()))]
+        return [*counts, ("stuck", 0, stuck.reads_all_queued_runs(driver(conn)))]
 
     totals = dict.fromkeys(filters, (0, True))
     for shard in spares.without_empty(shards):
@@ -143,13 +163,13 @@ def count(shards: ShardMap, conditions: WorkflowFilter, limit: int) -> dict[str,
 class _Search:
     """Search for the workflows of one filter in one shard."""
 
-    def __init__(self, conn: Connection, conditions: WorkflowFilter, served: waits.ServedQueues) -> None:
+    def __init__(self, conn: Connection, conditions: WorkflowFilter, served: stuck.ServedQueues) -> None:
         self._conn, self._conditions = driver(conn), conditions
         search = conditions.search and "%" + re.sub(r"([\\%_])", r"\\\1", conditions.search) + "%"
         self._arguments: dict[str, Any] = {
             "namespace": conditions.namespace, "function": conditions.workflow, "search": search,
             "start": conditions.start, "end": conditions.end, "labels": json.dumps(conditions.labels),
-            "served": served, "own_job": None,
+            "served": served, "own_job": None, "release": conditions.release, "is_paused": conditions.is_paused,
         }  # fmt: skip
         read_by_index(conn)
         self._few: list[Position] | None = None  # all candidates, newest first
@@ -184,8 +204,9 @@ class _Search:
     ) -> list[Position]:
         """Return the first positions after `before` that may match, newest first. `condition` tests a row `w`."""
         arguments = dict(zip(("started_at", "job", "at"), before or (None,) * 3, strict=True), limit=limit)
+        arguments |= conditions.state_arguments
         if conditions.is_stuck:
-            return self._positions(sql.stuck(condition), **arguments)
+            return self._positions(sql.of_stuck(condition), **arguments)
         if conditions.parent is not None:
             return self._positions(sql.OF_PARENT, **arguments)
         if self._few is not None:
@@ -216,7 +237,7 @@ class _Search:
             days = Days.of(
                 key.scheduled_at - span for key in keys for span in (0 * CHILDREN_SPAN, CHILDREN_SPAN)
             )
-            arguments = self._arguments | key_arguments(keys) | {"statuses": list(conditions.statuses)}
+            arguments = self._arguments | key_arguments(keys) | conditions.state_arguments
             return named_rows(self._conn, days.bind(statement), arguments)
 
         keys = [key_of(job_id, scheduled_at) for _, job_id, scheduled_at in positions]

@@ -3,8 +3,8 @@
 A filter that is not used has the argument NULL, which the planner removes with its condition.
 """
 
-from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
-from tocsin.store.workflows import lookup, waits
+from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
+from tocsin.store.workflows import lookup, stuck
 
 _POSITION = "w.started_at, w.job_id, w.scheduled_at"
 # The conditions of a filter that the row `w` of `workflows` decides.
@@ -12,6 +12,7 @@ IS_MATCH = """w.namespace = %(namespace)s AND (%(function)s::text IS NULL OR w.f
     AND (%(search)s::text IS NULL OR w.name ILIKE %(search)s)
     AND (%(start)s::timestamptz IS NULL OR w.started_at >= %(start)s)
     AND (%(end)s::timestamptz IS NULL OR w.started_at < %(end)s)
+    AND (%(has_children)s OR w.path = '')
     AND (%(own_job)s::uuid IS NULL AND w.linked_job IS NULL OR w.job_id = %(own_job)s)"""
 
 
@@ -62,44 +63,11 @@ WHERE {WORKFLOW_STATE_SQL} = '{state}' AND {"true" if is_live else "ON_DAYS(r.sc
 """
 
 
-# Index: runs_queued, one probe for each partition that has queued runs.
-_BUSY_PARTITIONS = """WITH RECURSIVE busy (part) AS (
-    SELECT -1
-    UNION ALL
-    SELECT (SELECT partition_id::int4 FROM live_runs r WHERE status = 'queued' AND partition_id > b.part
-            ORDER BY r.partition_id LIMIT 1)
-    FROM busy b WHERE b.part IS NOT NULL
-) SELECT part FROM busy WHERE part >= 0"""
-# The key of a run that is a workflow, and for an activity the key of its workflow.
-_WORKFLOW_KEY = """partition_id,
-    CASE WHEN task_kind = 'workflow' THEN job_id ELSE (own #>> '{of,job}')::uuid END AS job_id,
-    CASE WHEN task_kind = 'workflow' THEN scheduled_at ELSE (own #>> '{of,at}')::timestamptz END AS scheduled_at"""
-
-
-def stuck(condition: str) -> str:
-    """Return the statement for workflows that are not paused, and are stuck or have a stuck activity.
-
-    Index: runs_workflows, runs_queued. Cost: reads all troubled runs of the shard, and its oldest queued runs.
-    """
-    return f"""
-SELECT {_POSITION} FROM (
-    SELECT {_WORKFLOW_KEY} FROM live_runs WHERE {waits.IS_STUCK_SQL}
-    UNION
-    SELECT {_WORKFLOW_KEY} FROM ({waits.queued_runs_sql(_BUSY_PARTITIONS)}) runs WHERE {waits.is_unserved_sql("%(served)s")}
-) r, LATERAL {_record_of("r", condition)} w
-WHERE NOT EXISTS (
-    SELECT FROM workflow_inbox i WHERE i.partition_id = r.partition_id AND i.job_id = r.job_id
-      AND i.scheduled_at = r.scheduled_at AND i.kind = 'pause')
-  AND {_next_page(_POSITION)}
-"""
-
-
-def reads_all_queued_runs() -> str:
-    """Return the statement that tells whether `stuck` stays below its limits."""
-    return f"""
-SELECT coalesce(sum(size) < {waits.MAX_QUEUED_RUNS} AND max(size) < {waits.MAX_QUEUED_RUNS_OF_PARTITION}, true)
-FROM (SELECT count(*) AS size FROM ({waits.queued_runs_sql(_BUSY_PARTITIONS)}) runs GROUP BY partition_id) sizes
-"""
+def of_stuck(condition: str) -> str:
+    """Return the statement for stuck workflows; see `stuck.workflows_sql`."""
+    return (
+        f"SELECT {_POSITION} FROM ({stuck.workflows_sql()}) w WHERE {condition} AND {_next_page(_POSITION)}"
+    )
 
 
 # Whether the workflow that has awaited the child `w` has begun again since. In turn: a redrive, which keeps the run;
@@ -126,6 +94,8 @@ LATERAL (
       AND ON_DAYS(r.scheduled_at) LIMIT 1) r,
 LATERAL (SELECT * FROM jobs j WHERE j.partition_id = r.partition_id AND j.job_id = r.job_id LIMIT 1) j
 WHERE r.task_kind = 'workflow' AND (%(statuses)s::text[] = '{{}}' OR r.status = ANY(%(statuses)s))
+  AND (%(release)s::text IS NULL OR r.release = %(release)s)
+  AND (%(is_paused)s::bool IS NULL OR %(is_paused)s = (r.finished_at IS NULL AND {stuck.IS_PAUSED_SQL}))
   AND {_LABELS} @> %(labels)s::jsonb AND CASE
     WHEN r.finished_at IS NULL OR %(own_job)s::uuid IS NOT NULL THEN true
     WHEN r.own ? 'of' AND r.own #> '{{task,workflow,start}}' IS NOT NULL THEN false  -- its parent has the refusal

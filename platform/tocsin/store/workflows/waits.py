@@ -1,91 +1,47 @@
-"""What live workflows wait for, and why some are stuck.
-
-A workflow is *stuck* if it is unlikely to continue without a person: an activity has failed MIN_FAILURES times and is
-still being retried; workers keep returning the workflow or an activity, because they lack its code or the code does
-not match the history; or one of them is *unserved*: it is in a queue that no worker consumes. A paused workflow is
-not stuck.
-
-Weakness: no index has the pool of a run, so unserved runs are searched only among the oldest queued runs
-(`queued_runs_sql`).
-"""
+"""What live workflows wait for, and why some are stuck; `stuck` has the definition."""
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection
 
-from tocsin.config.queues import own_kind, parse_queue
-from tocsin.config.task_kinds import APP_PREFIX, OWN_QUEUES
+from tocsin.config.task_kinds import APP_PREFIX
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, own_run
+from tocsin.model.cause import EXCEPTION_CLASS, NO_DETAIL
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
-from tocsin.store.schema.tables import WORKFLOW_STATE_SQL
+from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import MAX_DAYS, Days, read_in_groups
 from tocsin.store.shards.transactions import driver
+from tocsin.store.workflows import stuck
+from tocsin.store.workflows.stuck import (
+    IS_STUCK_SQL,
+    POOL_SQL,
+    ServedQueues,
+    is_unserved_sql,
+    queued_runs_sql,
+)
 
-MIN_FAILURES = 3  # also in the database function workflow_state
-MAX_QUEUED_RUNS = 50_000
-MAX_QUEUED_RUNS_OF_PARTITION = 1_000
 _NAMED_MESSAGES = 3
 LISTED_RUNS = 200  # newest activities and children that a list reads for each workflow
-# Workers with different code pass a run on for a moment. An attempt that lasts a minute has probably recovered.
-IS_STUCK_SQL = f"""{WORKFLOW_STATE_SQL} = 'troubled' AND (own IS NULL OR origin = 'workflow') AND CASE
-    WHEN reason = 'handed_over'
-        THEN suspension IS NULL AND error IS NOT NULL AND attempt_started_at < now() - interval '5 s'
-    WHEN poll_url IS NOT NULL THEN false WHEN status = 'scheduled' THEN true
-    ELSE attempt > {MIN_FAILURES} AND (status <> 'running' OR attempt_started_at > now() - interval '1 min') END"""
-
-# Queues that workers consume, as `kind/tier/pool`; None if they are unknown, so that no run is unserved.
-ServedQueues = Sequence[str] | None
-# Reads the whole table, which has one row per worker. NULL stands for an older worker, whose queues are unknown.
-_SERVED = text("""
-SELECT DISTINCT unnest(coalesce(queues, '{NULL}')) FROM workers
-WHERE expires_at > clock_timestamp() AND duty = 'serving'
-""")
-_POOL = """concat_ws('@', coalesce(runs.own ->> 'pool', (
-    SELECT j.pool FROM jobs j WHERE j.partition_id = runs.partition_id AND j.job_id = runs.job_id)), runs.release)"""
-
-
-def queued_runs_sql(partitions: str, condition: str = "true") -> str:
-    """Return a query for the oldest queued runs of the partitions that a query selects. Index: runs_queued.
-
-    With a limit for each partition, the activities of one large workflow do not hide all other runs.
-    """
-    return f"""SELECT r.* FROM ({partitions}) p (part), LATERAL (
-        SELECT partition_id, job_id, scheduled_at, status, origin, task_kind, tier, own, created_at, release
-        FROM live_runs WHERE partition_id = p.part AND status = 'queued' AND {condition}
-        ORDER BY fired_at LIMIT {MAX_QUEUED_RUNS_OF_PARTITION}
-    ) r LIMIT {MAX_QUEUED_RUNS}"""
-
-
-def is_unserved_sql(served: str) -> str:
-    """Return the condition for an unserved workflow or activity in `runs`; `served` is the SQL of ServedQueues.
-
-    The age is that of the run, because the sweep renews `fired_at` of unclaimed runs.
-    """
-    return f"""CASE WHEN status = 'queued' AND created_at < now() - interval '5 s'
-        AND (origin = 'workflow' OR task_kind = 'workflow' AND own IS NULL)
-    THEN concat(CASE WHEN task_kind IN {OWN_QUEUES} THEN task_kind END, '/', tier, '/', {_POOL})
-         <> ALL(CAST({served} AS text[])) END"""
-
-
 _IS_UNSERVED = is_unserved_sql("%(served)s")
 _QUEUED = queued_runs_sql(
     "SELECT DISTINCT unnest(%(partitions)s::int2[])",
     "ON_DAYS(scheduled_at) AND scheduled_at BETWEEN %(low)s AND %(high)s + interval '1 hour'",
 )
 _PROBLEMS = f"""coalesce({IS_STUCK_SQL} OR {_IS_UNSERVED}, false) AS is_stuck,
-    CASE WHEN {_IS_UNSERVED} THEN {_POOL} END AS unserved_pool"""
+    CASE WHEN {_IS_UNSERVED} THEN {POOL_SQL} END AS unserved_pool"""
 # A stuck child is listed itself, so the problem of its parent can only be that of an activity.
 _WORST_FIRST = """r.is_stuck AND r.task_kind <> 'workflow' DESC, r.is_stuck DESC, r.attempt DESC, r.error IS NULL,
     r.scheduled_at"""
@@ -138,12 +94,12 @@ SELECT r.n, r.total, r.job_id, r.scheduled_at, r.task_kind, r.status, r.reason, 
        (r.own #>> '{{task,activity,heartbeatAt}}')::timestamptz AS heartbeat_at,
        r.own #> '{{task,activity,details}}' AS heartbeat_details,
        nullif((r.own #>> '{{retryPolicy,maxAttempts}}')::int, {UNLIMITED_ATTEMPTS}) AS max_attempts,
-       coalesce(last.attempt, 0) AS failures,
+       coalesce(last.attempt, 0) AS failures, last.reason AS last_reason, last.http_status,
        CASE WHEN r.reason = 'handed_over' THEN r.error ELSE last.error END AS error,
        CASE WHEN r.reason = 'handed_over' THEN r.traceback ELSE last.traceback END AS traceback,
        (SELECT min(fire_at) FROM triggers x WHERE {_OF_RUN} AND kind = 'run') AS next_attempt_at
 FROM chosen r LEFT JOIN LATERAL (
-    SELECT attempt, error, traceback FROM attempts x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)
+    SELECT attempt, reason, http_status, error, traceback FROM attempts x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)
     ORDER BY attempt DESC LIMIT 1) last ON true
 ORDER BY r.n, {_WORST_FIRST}
 """
@@ -187,6 +143,23 @@ class Wait:
         if worst.reason == Reason.RESUMED:
             return _first_line(worst.error)
         return f"{worst.name} failed {worst.failures} times: {_first_line(worst.error)}"
+
+    def cause(self, function: str) -> str | None:
+        """Return the cause that this workflow shares with those that need the same fix; None if it is not stuck."""
+        if self.problem is None:
+            return None
+        is_own = self.run.unserved_pool or self.run.is_stuck
+        run, name = (self.run, function) if is_own else (self.pending[0], self.pending[0].name)
+        if run.unserved_pool:
+            return f"no_worker pool {run.unserved_pool}"
+        if is_own or run.reason == Reason.RESUMED:
+            return f"{Reason.RESUMED} {name}"
+        if run.last_reason in (Reason.RAISED, Reason.PERMANENT):
+            exception = re.match(EXCEPTION_CLASS, _first_line(run.error))
+            return f"{run.last_reason} {name} {exception[1] if exception else NO_DETAIL}"
+        if run.last_reason in (Reason.HTTP_STATUS, Reason.EXIT_CODE):
+            return f"{run.last_reason} {name} {run.http_status or NO_DETAIL}"
+        return f"{run.last_reason or Reason.RESUMED} {name}"
 
     @property
     def waits_for(self) -> str | None:
@@ -245,12 +218,9 @@ def _no_worker(run: Any, subject: str) -> str:
 def served_queues(shards: ShardMap) -> ServedQueues:
     """Return the queues of the workers that are in service. Workers register in the first shard."""
     try:
-        names = transactions.run(shards.shards[0], lambda conn: conn.scalars(_SERVED).all())
+        return transactions.run(shards.shards[0], lambda conn: stuck.served_queues(driver(conn)))
     except ShardUnavailableError:  # workflows of other shards stay readable
         return None
-    return (
-        None if None in names else sorted({"/".join((own_kind(name), *parse_queue(name))) for name in names})
-    )
 
 
 def of(

@@ -111,9 +111,9 @@ def test_deleted_job_goes_with_all_its_rows_after_its_last_run(store: Store) -> 
         "INSERT INTO dead_runs SELECT partition_id, job_id, now(), now() FROM jobs"
     )
     part = databases.Part(store.db, store.settings.shards.shards[0], store.settings)
-    assert (list(databases.dead_runs(part)), state.read_shard(store.db, range(PARTITIONS), 1).dead_runs) == (
+    assert (list(databases.dead_runs(part)), state.read_shard(store.db, range(PARTITIONS), 1).failures) == (
         [],
-        0,
+        {},
     )
     store.maintain()
     assert store.values("name FROM jobs") == ["with-run"]

@@ -17,7 +17,7 @@ from tocsin.model.status import Suspension
 from tocsin.store.cluster import workers
 from tocsin.store.runs import backlog
 from tocsin.store.transitions.previous_release import ERRORS
-from tocsin.store.workflows import listing, waits
+from tocsin.store.workflows import listing, stuck, waits
 
 NO_WORKER = "no worker serves pool gpu (tier default) for "
 
@@ -89,7 +89,7 @@ def test_backlog_permit_delay_and_pause_are_not_stuck(world: Workflows, api: Api
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("change", "stuck"),
+    ("change", "expected"),
     [
         ("duty = 'cordoned'", ["render"]),
         ("expires_at = now()", ["render"]),
@@ -98,11 +98,11 @@ def test_backlog_permit_delay_and_pause_are_not_stuck(world: Workflows, api: Api
     ],
     ids=["cordoned", "dead", "other kind or tier", "unknown queues"],
 )
-def test_only_workers_in_service_count(world: Workflows, api: Api, change: str, stuck: list[str]) -> None:
+def test_only_workers_in_service_count(world: Workflows, api: Api, change: str, expected: list[str]) -> None:
     _register(api, "gpu")
     world.start("render", pool="gpu")
     api.db.execute(f"UPDATE workers SET {change} WHERE worker_id = 'gpu'")
-    assert list(_problems(world)) == stuck
+    assert list(_problems(world)) == expected
 
 
 @pytest.mark.slow
@@ -118,7 +118,7 @@ def test_count_is_incomplete_if_queued_runs_were_not_read(
     for number in range(3):
         world.start(f"render-{number}", pool="gpu")
     assert len(_problems(world)) == 3
-    monkeypatch.setattr(waits, "MAX_QUEUED_RUNS", 2)
+    monkeypatch.setattr(stuck, "MAX_QUEUED_RUNS", 2)
     assert api.http.get("/workflow-counts").json()["stuck"] == {"count": 2, "complete": False}
 
 
@@ -130,8 +130,8 @@ def test_backlog_of_one_workflow_does_not_hide_other_partitions(
     world.request(world.start(first), *[activity()] * 5)
     world.start(second, pool="gpu")
     assert list(_problems(world)) == [second]
-    monkeypatch.setattr(waits, "MAX_QUEUED_RUNS", 4)
-    monkeypatch.setattr(waits, "MAX_QUEUED_RUNS_OF_PARTITION", 2)
+    monkeypatch.setattr(stuck, "MAX_QUEUED_RUNS", 4)
+    monkeypatch.setattr(stuck, "MAX_QUEUED_RUNS_OF_PARTITION", 2)
     assert api.http.get("/workflow-counts").json()["stuck"] == {"count": 1, "complete": False}
 
 
@@ -139,10 +139,13 @@ def test_backlog_of_one_workflow_does_not_hide_other_partitions(
 def test_activity_that_a_deployment_interrupts_is_not_stuck(world: Workflows) -> None:
     world.request(world.start("order"), activity())
     world.fire()
-    for error, stuck in ((ERRORS[Suspension.DEPLOYMENT], []), ("this worker lacks the activity", ["order"])):
+    for error, expected in (
+        (ERRORS[Suspension.DEPLOYMENT], []),
+        ("this worker lacks the activity", ["order"]),
+    ):
         world.db.execute(
             "UPDATE runs SET reason = 'handed_over', error = %s, attempt_started_at = now() - interval '1 hour'"
             " WHERE task_kind = 'activity'",
             (error,),
         )
-        assert list(_problems(world)) == stuck
+        assert list(_problems(world)) == expected
