@@ -172,7 +172,7 @@ def test_operator_activates_a_release(console: Console) -> None:
 def test_workers_show_their_pools_and_nodes_their_partitions(console: Console) -> None:
     console.platform.database.execute(
         "INSERT INTO workers (worker_id, tiers, queues, release, slots, expires_at) VALUES ('old', '{default}',"
-        " '{tocsin.default.gpu,tocsin.workflow.default.video@shop-1~4}', 'shop-1.4', 1, 'infinity')"
+        " '{tocsin.default.gpu,tocsin.workflow.default.video@shop-1~4}', 'shop-1.4', 1, now() + interval '1 hour')"
     )
     page = console.open("system")
     console.platform.database.execute("DELETE FROM workers WHERE worker_id = 'old'")

@@ -481,7 +481,7 @@ def test_workflow_is_found_by_its_label_and_its_steps_unfold(console: Console, s
 
     page.goto(f"{console.url}search?q=label:customer%3Dc-42")
     page.get_by_role("link", name=name, exact=True).click()
-    expect(page.get_by_role("region", name="Input")).to_contain_text(re.compile(r",\s+true$"))
+    expect(page.get_by_role("region", name="Input")).to_contain_text(re.compile(r",\s+true\s*$"))
     page.locator(".unfold summary").first.click()
     expect(page.locator(".unfold pre").last).to_contain_text("total of")
     with page.expect_response(page.url):  # a live update
