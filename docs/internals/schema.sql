@@ -190,10 +190,10 @@ CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (stat
 -- (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED, RECENTLY_QUEUED); store/backfills/steps.py
--- (CONTENDED); store/cluster/state.py (_RUNS); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/recent.py
--- (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
--- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py
--- (UNPUBLISHED, BEHIND); store/workflows/stuck.py (queued_runs_sql, _BUSY_PARTITIONS, workflows_sql);
+-- (CONTENDED); store/cluster/state.py (_RUNS); store/run_sql/stuck.py (queued_runs_sql, _BUSY_PARTITIONS,
+-- workflows_sql); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/recent.py (_INDEXED); store/runs/summary.py;
+-- store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py
+-- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND);
 -- store/workflows/waits.py (_PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
@@ -205,9 +205,9 @@ CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) =
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- Read by nodes of 0.3.0.
 CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
--- For store/schema/live_runs.py (WORKFLOW_STATE_SQL); store/workflows/listing.py (WorkflowFilter, _Search);
--- store/workflows/listing_sql.py (of_state); store/workflows/live_histories.py (_PAGE); store/workflows/pins.py
--- (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN); store/workflows/stuck.py (workflows_sql, notify);
+-- For store/run_sql/stuck.py (workflows_sql, notify); store/schema/live_runs.py (WORKFLOW_STATE_SQL);
+-- store/workflows/listing.py (WorkflowFilter, _Search); store/workflows/listing_sql.py (of_state);
+-- store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_OLDEST, _COUNT, _UNBEGUN, _LOCK_UNBEGUN);
 -- store/workflows/waits.py (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;

@@ -12,10 +12,11 @@ from tocsin.ids import PARTITIONS
 from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin.store.cluster import teams
+from tocsin.store.run_sql import stuck
 from tocsin.store.runs import summary
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import database_now, driver
-from tocsin.store.workflows import stuck, waits
+from tocsin.store.workflows import waits
 from tocsin_api.http.pagination import check_complete
 from tocsin_api.http.query import Flag, Query
 from tocsin_api.http.request import Call, Operation

@@ -19,8 +19,8 @@ from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.store.cluster import state
 from tocsin.store.cluster.state import ClusterState, ShardState
+from tocsin.store.run_sql import stuck
 from tocsin.store.shards import Shard, connect
-from tocsin.store.workflows import stuck
 
 log = logging.getLogger(__name__)
 READ_INTERVAL = 5.0  # seconds

@@ -11,8 +11,8 @@ from beatshard.services.periodic_service import SESSION, PeriodicService
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.store.attempts import reaping
+from tocsin.store.run_sql import stuck
 from tocsin.store.shards.connections import CUSTOM_PLANS
-from tocsin.store.workflows import stuck
 
 
 class Sweeper(PeriodicService):

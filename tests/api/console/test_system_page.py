@@ -176,5 +176,5 @@ def test_workers_show_their_pools_and_nodes_their_partitions(console: Console) -
     )
     page = console.open("system")
     console.platform.database.execute("DELETE FROM workers WHERE worker_id = 'old'")
-    expect(page.locator("#worker-old")).to_contain_text(re.compile(r"gpu\s*video\s*shop-1.4"))
+    expect(page.locator("#worker-old")).to_contain_text(re.compile(r"gpu, video\s*shop-1.4"))
     expect(page.get_by_role("region", name="Nodes")).to_contain_text(re.compile(r"firing\s*1,024"))

@@ -19,10 +19,10 @@ from tocsin.store.cluster import teams
 from tocsin.store.concurrency import queue
 from tocsin.store.concurrency.queue import WaitingRuns
 from tocsin.store.delayed.sql import SHARD_COUNTS
+from tocsin.store.run_sql.stuck import ServedQueues
 from tocsin.store.schema import days
 from tocsin.store.shards import snapshots
 from tocsin.store.shards.connections import session_settings
-from tocsin.store.workflows.stuck import ServedQueues
 
 OVERDUE_SECONDS = 10.0  # after which a trigger that was not fired counts as overdue
 REMEMBERED = timedelta(minutes=10)  # how long a lost worker is reported

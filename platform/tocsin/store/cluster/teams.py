@@ -8,7 +8,7 @@ from typing import Any
 
 from psycopg import Connection
 
-from tocsin.store.workflows import stuck
+from tocsin.store.run_sql import stuck
 
 MAX_TEAMS = 1000  # further teams are listed only while they have a problem
 MAX_COUNTED_RUNS = 100_000

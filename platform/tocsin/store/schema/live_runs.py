@@ -41,7 +41,7 @@ COLUMNS = (
     "account", "own", "labels", "release", "is_pinned",
 )  # fmt: skip
 # First column of the index runs_workflows: `live`, `failed` or `cancelled` for workflows, `troubled` for a workflow
-# or activity that may be stuck (`store/workflows/stuck.py`). One index for all, because each one slows every write.
+# or activity that may be stuck (`store/run_sql/stuck.py`). One index for all, because each one slows every write.
 WORKFLOW_STATE_SQL = "workflow_state(task_kind, status, reason, attempt, own)"
 _BATCH = 1000  # runs that are copied in one transaction
 _TRIES = 100

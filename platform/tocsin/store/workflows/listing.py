@@ -22,6 +22,7 @@ from sqlalchemy import Connection
 
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import LIVE, RunStatus
+from tocsin.store.run_sql import stuck
 from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.recent import MAX_CHUNK, read_by_index
 from tocsin.store.shards import ShardMap, spares, transactions
@@ -30,7 +31,7 @@ from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import CHILDREN_SPAN, MAX_DAYS, Days, read_in_groups, scan
 from tocsin.store.shards.transactions import driver
 from tocsin.store.workflows import listing_sql as sql
-from tocsin.store.workflows import lookup, stuck, waits
+from tocsin.store.workflows import lookup, waits
 
 FEW_WORKFLOWS = 500  # a filter that leaves no more is applied to all of them, without an index of the status
 CAUSE_CHUNK = 500  # stuck workflows that are read together to find those with a cause

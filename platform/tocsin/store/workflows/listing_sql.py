@@ -3,8 +3,9 @@
 A filter that is not used has the argument NULL, which the planner removes with its condition.
 """
 
+from tocsin.store.run_sql import stuck
 from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
-from tocsin.store.workflows import lookup, stuck
+from tocsin.store.workflows import lookup
 
 _POSITION = "w.started_at, w.job_id, w.scheduled_at"
 # The conditions of a filter that the row `w` of `workflows` decides.

@@ -1,4 +1,4 @@
-"""What live workflows wait for, and why some are stuck; `stuck` has the definition."""
+"""What live workflows wait for, and why some are stuck; `run_sql/stuck.py` has the definition."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.cause import EXCEPTION_CLASS, NO_DETAIL
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
 from tocsin.model.status import Reason, RunStatus
+from tocsin.store.run_sql import stuck
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
-from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
-from tocsin.store.shards import ShardMap, transactions
-from tocsin.store.shards.arrays import array, key_arguments
-from tocsin.store.shards.connections import named_rows
-from tocsin.store.shards.day_ranges import MAX_DAYS, Days, read_in_groups
-from tocsin.store.shards.transactions import driver
-from tocsin.store.workflows import stuck
-from tocsin.store.workflows.stuck import (
+from tocsin.store.run_sql.stuck import (
     IS_STUCK_SQL,
     POOL_SQL,
     ServedQueues,
     is_unserved_sql,
     queued_runs_sql,
 )
+from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
+from tocsin.store.shards import ShardMap, transactions
+from tocsin.store.shards.arrays import array, key_arguments
+from tocsin.store.shards.connections import named_rows
+from tocsin.store.shards.day_ranges import MAX_DAYS, Days, read_in_groups
+from tocsin.store.shards.transactions import driver
 
 _NAMED_MESSAGES = 3
 LISTED_RUNS = 200  # newest activities and children that a list reads for each workflow

@@ -15,9 +15,10 @@ from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
 from tocsin.model.status import Suspension
 from tocsin.store.cluster import workers
+from tocsin.store.run_sql import stuck
 from tocsin.store.runs import backlog
 from tocsin.store.transitions.previous_release import ERRORS
-from tocsin.store.workflows import listing, stuck, waits
+from tocsin.store.workflows import listing, waits
 
 NO_WORKER = "no worker serves pool gpu (tier default) for "
 

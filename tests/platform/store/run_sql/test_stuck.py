@@ -14,7 +14,8 @@ from tocsin.ids import PARTITIONS
 from tocsin.store.attempts import leases
 from tocsin.store.attempts.records import Lease
 from tocsin.store.notifications import events
-from tocsin.store.workflows import listing, stuck
+from tocsin.store.run_sql import stuck
+from tocsin.store.workflows import listing
 
 
 @pytest.fixture
