@@ -148,7 +148,7 @@ async def change(page: Page) -> Response:
     fields, view = await page.form(), WorkflowList(page)
     # Oldest first: a parent would otherwise continue with the end of its child.
     action, runs = _action(fields), str(fields.get("runs", "")).split()[:MAX_CHANGED_WORKFLOWS][::-1]
-    count, refused = 0, []
+    count, refused = 0, list[Any]()
     for start in range(0, len(runs), MAX_BATCH_ITEMS):
         batch = runs[start : start + MAX_BATCH_ITEMS]
         body = {"action": action, "workflows": batch, "reason": fields.get("reason") or None}

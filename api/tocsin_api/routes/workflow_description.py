@@ -11,6 +11,7 @@ from sqlalchemy import Connection
 from tocsin.ids import RunKey, run_id
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
+from tocsin.store.run_sql.stuck import ServedQueues
 from tocsin.store.workflows import description, failure_origin, waits
 from tocsin.store.workflows.description import MAX_MESSAGES, MAX_PENDING, MessageState
 from tocsin_api.http.request import Call, Operation
@@ -116,7 +117,7 @@ def read(call: Call) -> ApiResponse:
     return at_run(call, lambda conn, key: as_json(_view(conn, key, served)), call.transaction)
 
 
-def _view(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Json:
+def _view(conn: Connection, key: RunKey, served: ServedQueues) -> Json:
     workflow = description.describe(conn, key, served)
     call, wait, state = workflow.call, workflow.wait, workflow.wait_state
     relatives = {

@@ -217,7 +217,7 @@ def workflow_filter(
     end: To = None,
 ) -> dict[str, Any]:
     """Return the options that select workflows as query parameters of GET /workflows."""
-    values = {
+    values: dict[str, Any] = {
         "workflow": function,
         "parent": parent,
         "stuck": stuck and "true",

@@ -11,6 +11,7 @@ from uuid import UUID
 from sqlalchemy import Connection, text
 
 from tocsin.ids import RunKey, parse_run_id
+from tocsin.store.run_sql.stuck import ServedQueues
 from tocsin.store.runs.manual import key_of
 from tocsin.store.workflows import lookup, waits
 from tocsin.store.workflows.messages import key_parameters
@@ -81,7 +82,7 @@ class Description:
     messages: list[Message]
 
 
-def describe(conn: Connection, key: RunKey, served: waits.ServedQueues) -> Description:
+def describe(conn: Connection, key: RunKey, served: ServedQueues) -> Description:
     """Return the description of a workflow that exists. Cost: reads its history and the runs of its activities."""
     row = conn.execute(_WORKFLOW, key_parameters(key)).one()
     own, successor = row.own or {}, lookup.newest_successor(conn, key)
