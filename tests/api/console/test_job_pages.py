@@ -39,6 +39,7 @@ def test_job_is_found_paused_with_a_reason_and_run(console: Console) -> None:
     page.get_by_role("button", name="Pause").click()
     expect(page.locator(".note.waiting")).to_have_text("new <b>disks</b>")
     expect(page.get_by_text("the job is paused by ada-admin: new <b>disks</b>")).to_be_visible()
+    expect(page.locator("#why-title")).to_contain_text("Next scheduled time")
     page.get_by_role("button", name="Run now").click()
     expect(page.locator(".title .state")).to_have_text("Succeeded")
     page.goto(f"{console.url}jobs/{job}")

@@ -12,6 +12,7 @@ from tests.api.console.accessibility import HOSTILE
 from tests.api.console.conftest import Console
 from tests.support.gateway import Gateway
 from tests.support.patience import PATIENCE
+from tocsin_cli import main
 
 PLACES = ("", "runs", "runs?tab=failed", "jobs", "calendar", "system")
 
@@ -82,7 +83,9 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
 
 
 @pytest.mark.slow
-def test_operator_sees_the_failure_of_another_team_and_visits_it(console: Console) -> None:
+def test_operator_sees_the_failure_of_another_team_and_visits_it(
+    console: Console, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     name, _ = console.failed()
     client = console.platform.client
     token = client.post("/tokens", json={"name": "ci", "team": "search", "role": "editor"}).json()["token"]
@@ -92,6 +95,9 @@ def test_operator_sees_the_failure_of_another_team_and_visits_it(console: Consol
     client.post("/jobs/name:reindex/runs", headers=headers).raise_for_status()
     console.platform.wait(lambda: client.get("/dead-letters", headers=headers).json()["items"])
     assert "billing" not in client.get("/ui/", headers=headers).raise_for_status().text
+    monkeypatch.setenv("TOCSIN_TOKEN", console.tokens["admin"])
+    assert main.run(["status", "--server", str(client.base_url).removesuffix("v1/")]) == 1
+    assert re.search(r"Other teams\n.*\n +search +1 +0 +0", capsys.readouterr().out)
 
     page = console.open()
     expect(page.get_by_role("heading", level=1)).to_contain_text("1 other team needs attention")
