@@ -486,7 +486,7 @@ OPERATIONS = (
     ),
     Operation(
         "retryWorkflowActivities", "POST", "/workflows/{workflow_id}/retry-now", retry_now,
-        "Start the next attempt of a workflow's activities that wait for their backoff", tag="workflows", status=202,
+        "End the wait of a workflow and its activities for a backoff or matching code", tag="workflows", status=202,
         request=EmptyBody, response=RunOut,
         problems=("not_found", "gone", "workflow_ended", "workflow_paused", "no_backoff", *KEY_PROBLEMS),
         headers=("Location",), idempotent=True,

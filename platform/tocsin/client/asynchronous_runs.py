@@ -160,7 +160,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         return self._client._run(await self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
 
     async def retry_now(self) -> AsyncRun:
-        """Start the next attempt of the workflow's activities that wait for their backoff."""
+        """Start the next attempt of the workflow and its activities that wait for a backoff or matching code."""
         path = f"{workflow_path(self.run_id)}/retry-now"
         return self._client._run(await self._client._call("POST", path, {}))
 

@@ -156,7 +156,7 @@ class WorkflowRun(Run, Generic[R]):
         return self._client._run(self._client._call("POST", f"{workflow_path(self.run_id)}/resume", {}))
 
     def retry_now(self) -> Run:
-        """Start the next attempt of the workflow's activities that wait for their backoff."""
+        """Start the next attempt of the workflow and its activities that wait for a backoff or matching code."""
         path = f"{workflow_path(self.run_id)}/retry-now"
         return self._client._run(self._client._call("POST", path, {}))
 

@@ -16,9 +16,10 @@ from tests.support.simulated_workflows import HOUR, Workflows, activity
 from tocsin.config.settings import Settings
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
-from tocsin.model.status import Reason
+from tocsin.model.status import Reason, Suspension
 from tocsin.store.attempts.records import Ending
 from tocsin.store.shards import connect
+from tocsin.store.transitions.previous_release import ERRORS
 from tocsin.store.workflows import retries
 
 
@@ -41,14 +42,15 @@ def _state(world: Workflows, key: RunKey) -> tuple[Any, ...]:
 
 def test_next_attempt_starts_once_and_other_waits_continue(world: Workflows, api: Api) -> None:
     _, of_other_workflow = _backing_off(world, "other")
-    *failing, passed_on = world.request(world.start("order"), *[activity()] * 3)
+    *failing, suspended = world.request(world.start("order"), *[activity()] * 3)
     for key in failing:
         world.back_off(key)
-    world.attempt(passed_on, Ending.PASS_ON, reason=Reason.RESUMED, error="unknown", delay=HOUR)
+    fields = {"suspension": Suspension.DEPLOYMENT, "error": ERRORS[Suspension.DEPLOYMENT]}
+    world.attempt(suspended, Ending.RESUME, reason=Reason.RESUMED, delay=HOUR, **fields)
     assert api.http.post("/workflows/order/retry-now").status_code == 202
     problem(api.http.post("/workflows/order/retry-now"), 409, "no_backoff")
     assert [_state(world, key) for key in failing] == [("queued", 2)] * 2
-    assert [_state(world, key) for key in (passed_on, of_other_workflow)] == [("scheduled", 1)] * 2
+    assert [_state(world, key) for key in (suspended, of_other_workflow)] == [("scheduled", 1)] * 2
     assert api.rows("SELECT count(*) FROM triggers") == [(2,)]
 
 
