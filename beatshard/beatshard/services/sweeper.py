@@ -8,11 +8,12 @@ from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import SESSION, PeriodicService
 from tocsin.config.settings import Settings
 from tocsin.store.attempts import reaping
+from tocsin.store.run_sql import stuck
 from tocsin.store.shards.connections import CUSTOM_PLANS
 
 
 class Sweeper(PeriodicService):
-    """Service that makes stuck runs due, publishes unclaimed runs again, and notifies unserved ones."""
+    """Service that makes stuck runs due, publishes unclaimed runs again, and notifies blocked ones."""
 
     interval = 30.0
 
@@ -35,6 +36,7 @@ class Sweeper(PeriodicService):
         loop.republish(keys, older_than=self._settings.republish_after, served=served)
         if reaping.release_stuck(conn, owned):
             loop.wake()
+        self.attempt(f"workflows of shard {loop.shard.name}", stuck.notify, conn, owned)
         return len(keys) >= reaping.PAGE
 
     def _served_queues(self) -> Sequence[str] | None:

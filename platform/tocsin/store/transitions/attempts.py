@@ -31,6 +31,9 @@ _ATTEMPT_START = """CASE WHEN r.poll_url IS NOT NULL THEN r.attempt_started_at
         SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
         AND l.scheduled_at = r.scheduled_at AND ON_DAYS(l.scheduled_at) AND l.reason = 'lease_expired') END) < 2
     THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END"""
+# A stuck workflow keeps its problem while a worker tries it, so that counts and alerts do not flap.
+_STAYS_STUCK = """r.reason = 'handed_over' AND r.task_kind = 'workflow' AND r.suspension IS NULL
+    AND r.attempt_started_at < c.now - interval '5 s'"""
 _DEADLINE = f"""greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END, least(
     coalesce(r.poll_until, c.now + {time_limits.timeout("j")} + {time_limits.stop_grace("j")}),
     coalesce(r.started_at, c.now) + {time_limits.total("j")} + {time_limits.stop_grace("j")}))"""
@@ -56,7 +59,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
 UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = j.token,
        lease_expires_at = c.now + least(%(lease)s, {time_limits.OWN_LEASE}), deadline_at = {_DEADLINE},
        started_at = coalesce(r.started_at, c.now), attempt_started_at = {_ATTEMPT_START},
-       reason = NULL, error = NULL, traceback = NULL, http_status = NULL, suspension = NULL
+       reason = CASE WHEN {_STAYS_STUCK} THEN r.reason END, error = CASE WHEN {_STAYS_STUCK} THEN r.error END,
+       traceback = NULL, http_status = NULL, suspension = NULL
 FROM asked j, clock c
 WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = j.attempt AND (r.status = 'queued' OR r.lease_token = j.token)
