@@ -236,7 +236,7 @@ def _authorize(call: Call, operation: Operation, scope: RequestScope) -> Call:
         return call
     principal = tokens.principal_of(call.settings, call.headers)
     tokens.check(principal, operation.scope, operation.summary, call.settings.operators)
-    if team := call.headers.get("tocsin-team"):
+    if (team := call.headers.get("tocsin-team")) and operation.scope is not Scope.CLUSTER:
         changes = operation.changes and not operation.for_teams
         principal = tokens.of_team(principal, team, operation.summary, changes=changes)
     if LIMITS not in scope:  # count a waiting request only once

@@ -8,6 +8,7 @@ Weakness: a request is repeated only if its connection broke. Scripts that need 
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -43,6 +44,7 @@ class Client:
         profile: str | None = None,
         team: str | None = None,
     ) -> None:
+        """`team`: whose data an operator reads. Default: TOCSIN_TEAM; empty: that of the token."""
         # None blocks the import of httpx's own command line, which imports rich and slows down the start by a third.
         sys.modules.setdefault("httpx._main", None)  # type: ignore[arg-type]
         from tocsin.client.synchronous import Client as Api
@@ -55,7 +57,7 @@ class Client:
                 timeout=timeout,
                 patience=0.0,
                 answered=self._note_headers,
-                team=team,
+                team=os.environ.get("TOCSIN_TEAM") if team is None else team,
             )
         except ValueError as error:
             detail, _, fix = str(error).partition(": ")

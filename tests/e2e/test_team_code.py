@@ -9,6 +9,7 @@ import pytest
 import redis
 from celery import Celery
 
+from tests.support.command_line import tocsin
 from tests.support.paths import APPS
 from tests.support.platform import Platform
 from tocsin import durable
@@ -62,7 +63,7 @@ class Company:
 
     def __init__(self, platform: Platform, folder: Any) -> None:
         self.platform, self.folder = platform, folder
-        self.headers = {team: self._token(team) for team in ("billing", "shop")}
+        self.headers = {team: self.token(team, Role.EDITOR) for team in ("billing", "shop")}
         common = {"PYTHONPATH": str(APPS), "LEDGER_FOLDER": str(folder)}
         self.workers = [
             platform.process(
@@ -78,10 +79,10 @@ class Company:
             worker.wait_for_line("celery_app_registered")
         platform.worker(TOCSIN_TEAMS="*")
 
-    def _token(self, team: str) -> dict[str, str]:
+    def token(self, team: str, role: Role) -> dict[str, str]:
         shard = parse_shards(self.platform.database_url).shards[0]
         _, text = transactions.run(
-            shard, lambda conn: tokens.create(conn, team, "ci", Role.EDITOR, lasts=None, by="test")
+            shard, lambda conn: tokens.create(conn, team, "ci", role, lasts=None, by="test")
         )
         return {"authorization": f"Bearer {text}"}
 
@@ -177,6 +178,23 @@ def test_team_sees_and_activates_only_its_own_releases(company: Company) -> None
         )
     ]
     assert statuses == [200, 403, 404, 404]
+
+
+def test_commands_of_an_operator_obey_the_chosen_team(company: Company) -> None:
+    company.send(
+        "shop", "POST", "/workflows", {"workflow": "call", "id": "later", "delay": "1h"}
+    ).raise_for_status()
+    token = company.token("default", Role.ADMIN)["authorization"].removeprefix("Bearer ")
+    env = {
+        "TOCSIN_API_URL": str(company.platform.client.base_url),
+        "TOCSIN_TOKEN": token,
+        "TOCSIN_TEAM": "shop",
+    }
+    assert "later" in tocsin("workflow", "list", **env)[1]
+    assert "read-only access to other teams" in " ".join(
+        tocsin("workflow", "start", "call", **env)[2].split()
+    )
+    assert tocsin("maintenance", "off", **env)[0] == 0
 
 
 def test_workers_with_teams_take_no_commands_from_flower(company: Company) -> None:

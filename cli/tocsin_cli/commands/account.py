@@ -38,7 +38,7 @@ def login(
             f"the profile {profiles.current!r} belongs to {existing.server}",
             f"add --profile NAME for {server}, or --profile {profiles.current} to overwrite it",
         )
-    with Client(server or (existing.server if existing else None), token=token.strip()) as client:
+    with Client(server or (existing.server if existing else None), token=token.strip(), team="") as client:
         principal = client.get("/whoami")
         name = name or profiles.current
         profiles.known[name] = profile.Profile(client.url, token.strip())

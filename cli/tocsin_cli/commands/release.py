@@ -35,7 +35,7 @@ def activate(
     server: Server = None,
 ) -> None:
     """Let new workflows begin on a release. For a rollback, activate the earlier one."""
-    with Client(server) as client:
+    with Client(server, team="") as client:
         _show(
             client.post(f"/releases/{quote(release, safe='')}/activate", {"reason": reason})["items"], output
         )

@@ -23,6 +23,7 @@ from tocsin_cli.options import (
     Output,
     Reason,
     Server,
+    Team,
     Time,
     TimeMode,
     Timeout,
@@ -250,6 +251,7 @@ def list_workflows(
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
+    team: Team = None,
 ) -> None:
     """List workflows with what each waits for, newest first."""
     from tocsin.model.status import LIVE
@@ -259,7 +261,7 @@ def list_workflows(
     # The API filters by the status of the run, which does not show that a workflow is queued or paused.
     is_narrowed = "running" not in statuses and bool({"waiting", "paused"}.intersection(statuses))
     run_statuses = {*statuses, *LIVE} - {"paused"} if is_narrowed or "running" in statuses else statuses
-    with Client(server) as client:
+    with Client(server, team=team) as client:
         filters = _resolved(client, filters) | {"status": ",".join(sorted(run_statuses)) or None}
         items = client.items("/workflows", None if is_narrowed else limit, **filters)
         if is_narrowed:
@@ -274,13 +276,14 @@ def get(
     output: DetailOutput = None,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
+    team: Team = None,
 ) -> None:
     """Show a workflow: input, result or error, what it waits for and in which line, and its pending activities."""
     from tocsin_cli.commands.run import show
     from tocsin_cli.views.details import print_details
     from tocsin_cli.views.workflows import workflow_details
 
-    with Client(server) as client:
+    with Client(server, team=team) as client:
         run = _decode_output(client.get(_path(client, workflow)))
         description = _description(client, run["runId"])
         if output is None and description is not None:
@@ -324,11 +327,12 @@ def history(
     output: Output = Format.TABLE,
     time: Time = TimeMode.ISO,
     server: Server = None,
+    team: Team = None,
 ) -> None:
     """Show the history of a workflow. `tocsin workflow replay` accepts the output of `-o jsonl`."""
     from tocsin_cli.views.runs import history_table, last_traceback
 
-    with Client(server) as client:
+    with Client(server, team=team) as client:
         events = _events(client, workflow)
         emit(events, output, name="number", table=history_table(Clock(mode=time, now=client.now)))
     if output in {Format.TABLE, Format.WIDE}:
@@ -354,13 +358,14 @@ def timeline(
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
+    team: Team = None,
 ) -> None:
     """List the activities, child workflows and timers of a workflow, oldest first."""
     from tocsin_cli.views.runs import timeline_table
 
     spans: list[dict[str, Any]] = []
     after: int | None = 0
-    with Client(server) as client:
+    with Client(server, team=team) as client:
         while after is not None and len(spans) < limit:
             page = client.get(
                 _path(client, workflow, "/timeline"), status=status, after=after, **range_of(start, end)
@@ -383,11 +388,12 @@ def stream(
         typer.Option("-o", "--output", help="Print a JSON object for each item."),
     ] = None,
     server: Server = None,
+    team: Team = None,
 ) -> None:
     """Print the items that a workflow and its activities emit, until it has ended."""
     from tocsin_cli.workflow_stream import print_stream
 
-    with Client(server) as client:
+    with Client(server, team=team) as client:
         print_stream(client, workflow, after, as_json=output is not None)
 
 

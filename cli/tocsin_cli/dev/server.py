@@ -142,7 +142,7 @@ class DevServer:
         self._wait_until(lambda: self._ready.issuperset(self._consumers), "beat and worker")
         self._wait_until(lambda: is_api_ready(api), "the API")
         target = url(options.host, self._target.port)
-        with Client(api, timeout=10.0) as client:
+        with Client(api, timeout=10.0, team="") as client:
             samples = apply_samples(client, target) if options.sample else ()
             apply_jobs(client, declared)
             for message in delete_obsolete_jobs(client, declared, options.data) if options.data else ():
@@ -273,7 +273,7 @@ def migrate(database_url: str) -> None:
 def is_api_ready(api: str) -> bool:
     """Return whether the API is ready."""
     try:
-        with Client(api, timeout=5.0) as client:
+        with Client(api, timeout=5.0, team="") as client:
             client.get("/readyz")
     except Failure:
         return False

@@ -164,7 +164,7 @@ KINDS: dict[str, Kind] = {
         E, "start a worker (`{command}`), or run `tocsin worker uncordon` for a cordoned one"
     ),
     "team_unserved": Kind(
-        E, "add {team} to TOCSIN_TEAMS of a worker of this pool, or change the `pool` of the jobs"
+        E, "let team {team} choose another `pool`; if it may use this one, add it to TOCSIN_TEAMS"
     ),
     "code_shared": Kind(
         W, "set TOCSIN_TEAMS of these workers to the teams that own their code, or to * for all"

@@ -95,7 +95,8 @@ class AppDirectory:
         for app in apps:
             if taken := names & app.destinations or tasks & app.tasks:
                 raise ForeignAppError(
-                    f"{min(taken)} belongs to a Celery app that does not serve the team {team} (TOCSIN_TEAMS)"
+                    f"the queue or task {min(taken)!r} belongs to a Celery app "
+                    f"that does not serve the team {team} (TOCSIN_TEAMS)"
                 )
 
     def check(

@@ -28,6 +28,7 @@ from tocsin_api.routes.runs import RunQuery, SpanQuery
 from tocsin_api.routes.secrets import ForceQuery
 from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
 from tocsin_api.routes.short_run_ids import ShortIdQuery
+from tocsin_api.routes.teams import TeamsQuery
 from tocsin_api.routes.waits import WaitsQuery
 from tocsin_api.routes.workflow_list import CountQuery, WorkflowQuery
 from tocsin_api.routes.workflow_stream import ItemQuery, PositionQuery
@@ -59,6 +60,7 @@ REFUSED = [
     (WorkflowQuery, "status=done", "status=succeeded"),
     (HistoryQuery, "after=-1", None),
     (HistoriesQuery, "limit=0", "limit=1"),
+    (TeamsQuery, "partial=maybe", "partial=true"),
     (DelayedQuery, "status=canceled", "status=cancelled"),
     (DelayedSummaryQuery, "task=", None),
     (AuditQuery, "to=soon", "to=2026-03-08T02:30:00Z"),

@@ -230,3 +230,16 @@ def test_work_ends_although_every_release_is_stopped_as_soon_as_it_can_be(
     needs = [need for release in shop_releases.releases().values() for need in release["neededFor"]]
     assert [need for need in needs if not need.startswith("the queue tocsin.workflow.default.eu")] == []
     assert test.stopped > 0
+
+
+@pytest.mark.long
+def test_rollback_takes_back_a_moved_start_but_not_a_moved_workflow(shop_releases: Evolution) -> None:
+    app = shop_releases
+    app.release("1", "cents", activate=False)
+    app.wait_for(savings := app.submit("savings", "savings", {"cents": 1}, 1))
+    delayed = app.submit("statement", "delayed", {"cents": 7}, delay="24h")
+    app.release("2", "cents")
+    assert app.examine("2", "--move-to", "shop-1.2") == {}
+    app.activate("1").raise_for_status()
+    assert app.releases()["2"]["neededFor"] == [f"live workflows of {MODULE}.savings: savings"]
+    assert (app.start_now(delayed), app.finish(savings)) == ([7, "1"], [2, "1"])

@@ -33,10 +33,9 @@ STATE = "workflow_state(r.task_kind, r.status, r.reason, r.attempt, r.own)"
 WORKFLOWS = f"""live_runs r JOIN jobs j USING (partition_id, job_id)
     WHERE r.task_kind = 'workflow' AND starts_with({FUNCTION}, '{BUILT_IN}') IS NOT TRUE"""
 
-# A workflow that a worker has passed on counts as troubled.
-_IS_UNBEGUN = (
-    f"{STATE} = 'troubled' AND r.own IS NULL AND r.release = ANY(%(releases)s) AND r.is_pinned IS NOT TRUE"
-)
+# A workflow that a worker has passed on counts as troubled; a delayed one that was moved has not started.
+_IS_UNBEGUN = f"""{STATE} IN ('live', 'troubled') AND ({STATE} = 'troubled' OR r.started_at IS NULL)
+    AND r.own IS NULL AND r.release = ANY(%(releases)s) AND r.is_pinned IS NOT TRUE"""
 # Index: runs_workflows.
 _UNBEGUN = f"SELECT r.job_id, r.scheduled_at FROM live_runs r WHERE {_IS_UNBEGUN}"
 # Index: runs_workflows.
@@ -95,7 +94,7 @@ def unbegun_days(conn: Connection[Any], releases: Sequence[str]) -> list[Days]:
 
 
 def free_unbegun(conn: Connection[Any], releases: Sequence[str], days: Days) -> None:
-    """Let the workflows that were passed to these releases, and that none has accepted, go to the current one."""
+    """Route the workflows anew that were passed or moved to these releases, and that none has begun."""
     rows = conn.execute(days.bind(_LOCK_UNBEGUN).encode(), {"releases": list(releases)})
     _route(conn, [_key(*row) for row in rows], None)
 
