@@ -28,6 +28,7 @@ from tocsin.workflows import codec, django_thread, update_ids
 from tocsin.workflows.checks import UnsafeWorkflowError, check
 from tocsin.workflows.definitions import workflows
 from tocsin.workflows.errors import describe
+from tocsin.workflows.event_data import EventData, from_json
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.simulated_run import SimulatedRun
 from tocsin.workflows.simulation import Simulation, cancellation
@@ -86,7 +87,7 @@ class Server:
             case ["GET", "workflows", name, "answers", answer_id]:
                 return _reply(self._find(name), answer_id)
             case ["POST", "workflows" | "runs", name, "cancel"]:
-                request = {"reason": cancellation(body.get("reason"))}
+                request: EventData = {"reason": cancellation(body.get("reason"))}
                 simulation.send(self._find(name), Event(kind=Kind.CANCEL, at=simulation.now, data=request))
             case ["POST", "workflows", name, "terminate"]:
                 simulation.terminate(self._find(name), cancellation(body.get("reason")))
@@ -122,7 +123,7 @@ class Server:
         values = {"name": message.name, **_arguments(message), **(fields or {})}
         if isinstance(message, UpdateBody):
             values["id"] = message.id or f"{next(self._numbers):032x}"
-        event = Event(kind=kind, at=self.simulation.now, data=values)
+        event = Event(kind=kind, at=self.simulation.now, data=from_json(values))
         if kind is Kind.QUERY:
             run.messages.append(event)
         elif kind is Kind.SIGNAL or (earlier := _message_with(run, values["id"])) is None:
@@ -236,7 +237,7 @@ def _message_with(run: SimulatedRun, answer_id: str) -> Event | None:
     return next((message for message in run.messages if message.data.get("id") == answer_id), None)
 
 
-def _answer(run: SimulatedRun, answer_id: str) -> dict[str, Any] | None:
+def _answer(run: SimulatedRun, answer_id: str) -> EventData | None:
     """Return the result or error of a query or an update; None if it has none yet."""
     if run.started_at is None or (message := _message_with(run, answer_id)) is None:
         return None

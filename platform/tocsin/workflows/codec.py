@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.parameters import SEALED as SEALED
 from tocsin.workflows.errors import CodecError, describe
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.history import Event
 
 _VALUES = ("result", "value", "details", "traceback", "digest")
@@ -69,12 +70,12 @@ class Values:
 
     def sealed(self, event: Event) -> Event:
         """Return the event in its stored form."""
-        return event if self._codec is None else replace(event, data=each(event.data, self.seal))
+        return event if self._codec is None else replace(event, data=from_json(each(event.data, self.seal)))
 
     def opened(self, event: Event) -> Event:
         """Return the event in the form that workflow code uses. Raises CodecError."""
         data = each(event.data, self.open)
-        return event if self._codec is None else replace(event, data=data)
+        return event if self._codec is None else replace(event, data=from_json(data))
 
 
 def each(data: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any]:

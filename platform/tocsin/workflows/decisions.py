@@ -12,19 +12,20 @@ import random
 import uuid
 from abc import ABC, abstractmethod
 from collections import defaultdict, deque
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, Self, TypeVar
+from typing import Any, NamedTuple, NoReturn, Self, TypeVar, Unpack
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import children, data, messaging
 from tocsin.workflows.added_fields import RecordClasses
+from tocsin.workflows.answers import LIVE, Record
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
 from tocsin.workflows.errors import (
@@ -37,12 +38,13 @@ from tocsin.workflows.errors import (
     raised_again,
     traceback_of,
 )
+from tocsin.workflows.event_data import EventData, Outcome, from_json
 from tocsin.workflows.history import MAX_VALUE_BYTES, NUMBERED, Event, Kind
-from tocsin.workflows.identity import CallKeys, current_update, key_fields
+from tocsin.workflows.identity import CallKeys, current_update
 from tocsin.workflows.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
 from tocsin.workflows.options import ActivityOptions, WorkflowOptions
 from tocsin.workflows.plain_json import json_size, observer
-from tocsin.workflows.repair import REFUSALS, EarlierCalls, Script, digest_of, outcome_of, signature_of
+from tocsin.workflows.repair import REFUSALS, EarlierCalls, digest_of, identify, signature_of
 from tocsin.workflows.rules import CURRENT_RULES
 from tocsin.workflows.timers import Timers
 
@@ -104,23 +106,13 @@ class Decisions(ABC):
         self.chapter, self.rules = 1, CURRENT_RULES
         self.deadline: datetime | None = None  # the worker ends the workflow at this time
         self.ended = False
-        self._replaying = False
-        # Number of decisions after the last input of a history with an open end.
-        self._open_after: int | None = None
+        self._answers, self._record = LIVE, Record()
         self._decided: deque[Event] = deque()  # neither stored nor compared yet
         self._seq = 0
-        self._notes: dict[int, dict[str, Any]] = {}  # recorded side effects by their number
-        self._note_inputs: dict[int, int] = {}  # numbers of the inputs that led to them
         self._input_number = 0  # of the last input
         self._classes = RecordClasses()
         self._asked_patches: set[tuple[int, str]] = set()  # chapter and name of those that the code has taken
-        self._changes: dict[int, set[str]] = defaultdict(set)  # patches in the history, by chapter
-        self._recorded_ids: dict[int, dict[str, Any]] = {}  # keys and `reused` of requests by their number
-        self._last_recorded_request = 0  # its number
-        # Digests of unrecorded arguments that a replay does not need, by the number of their request.
-        self._digests: dict[int, str] = {}
         self._seq_after_error = 0  # number of the request that follows invalid unrecorded arguments
-        self._script: Script | None = None  # during a repair
         # Differs from `run_id` in a history that a reset has copied from another run.
         self.own_run_id = self.last_run_id = run_id
         self._read_only: ReadOnly | None = None  # set while such a function runs
@@ -153,7 +145,7 @@ class Decisions(ABC):
 
     @property
     def _compares_values(self) -> bool:
-        return self._replaying or self._script is not None or bool(self._earlier_calls)
+        return not self._answers.is_live or bool(self._earlier_calls)
 
     def _note_classes(self, value: Any) -> None:
         """Keep the classes in a value that may be compared with a recorded one."""
@@ -169,9 +161,7 @@ class Decisions(ABC):
     @property
     def is_replaying(self) -> bool:
         """Whether the code repeats decisions of its history."""
-        if self._script is not None:
-            return not self._script.is_open
-        return self._replaying and (self._open_after is None or len(self._decided) < self._open_after)
+        return self._answers.repeats(len(self._decided))
 
     @property
     def position(self) -> Position:
@@ -267,18 +257,20 @@ class Decisions(ABC):
             )
         return value
 
-    def decide(self, kind: Kind, arguments: Any = None, **fields: Any) -> Event:
+    def decide(self, kind: Kind, arguments: Any = None, **fields: Unpack[EventData]) -> Event:
         """Add a decision. `arguments` are those of an activity that does not record them."""
         if kind in NUMBERED:
             self._seq += 1
             block = self.loop.causes.cleanup()
-            fields = {"seq": self._seq, **fields, **({"cleanup": block} if block else {})}
+            fields = {"seq": self._seq, **fields}
+            if block:
+                fields["cleanup"] = block
         event = Event(kind=kind, at=self.now, data=fields, arguments=arguments)
         if not (self.ended or self.loop.closed):
             self._decided.append(event)
         elif not self.loop.closed and kind is not Kind.DROPPED:
             self._has_lost_decision = True
-        if self._jumps or self._script:
+        if self._jumps or self._answers.is_repair:
             self._jump()
         return event
 
@@ -289,8 +281,7 @@ class Decisions(ABC):
         their times, so that other tasks compute the same arguments as before.
         """
         decided = self._seq - self._seq_before_step
-        if self._script is not None:
-            self._jumps.extend({"after": decided, **jump} for jump in self._script.jumps())
+        self._jumps.extend({"after": decided, **jump} for jump in self._answers.jumps())
         for jump in self._jumps:
             if jump["after"] <= decided:
                 self._before_jump = self._before_jump or (self.loop.now, self.run_id)
@@ -299,21 +290,23 @@ class Decisions(ABC):
 
     def fail(self, error: BaseException, prefix: str = "") -> None:
         """End the workflow with an exception of its code."""
-        fields: dict[str, Any] = {"permanent": True} if isinstance(error, PermanentError) else {}
+        fields: EventData = {"error": prefix + describe(error)}
+        if isinstance(error, PermanentError):
+            fields["permanent"] = True
         if (details := data.details_of(error)) is not None:
             fields["details"] = details
         if isinstance(error, ActivityError) and error.type:
             fields["type"] = error.type
-        if not self._replaying:
-            fields |= {"traceback": traceback_of(error), **self.loop.causes.of(error)}
+        if not self._answers.is_replay:
+            fields |= from_json({"traceback": traceback_of(error), **self.loop.causes.of(error)})
         if self.must_log(error):
             log.error(
                 "workflow_failed workflow=%s run_id=%s", self.workflow.name, self.own_run_id, exc_info=error
             )
-        self.decide(Kind.FAILED, error=prefix + describe(error), **fields)
+        self.decide(Kind.FAILED, **fields)
         self.ended = True
 
-    def answer_before_end(self, answer: dict[str, Any]) -> None:
+    def answer_before_end(self, answer: EventData) -> None:
         """Record the outcome of an update that has finished in the last step, after the main function.
 
         The update of a failed workflow stays open for a repair. So does one whose requests may have been discarded.
@@ -360,8 +353,8 @@ class Decisions(ABC):
         """
         seq = self._seq + 1
         fields = {"recordArgs": False, **({"afterError": True} if seq == self._seq_after_error else {})}
-        if seq in self._digests:
-            return self.activity(request, fields | {"digest": self._digests.pop(seq)})
+        if seq in self._record.digests:
+            return self.activity(request, fields | {"digest": self._record.digests.pop(seq)})
         try:
             values = data.pack(request.function, args, kwargs)
             return self.activity(request, fields | {"digest": digest_of(values), "arguments": values})
@@ -393,7 +386,7 @@ class Decisions(ABC):
             "awaited": False,
         }
         seq = self._decide_request(Kind.CHILD_WANTED, fields).seq
-        self.last_run_id = self._recorded_ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
+        self.last_run_id = self._record.ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
         return self.loop.create_future()
 
     async def start_child(self, request: Workflow[..., Any], values: data.Values) -> ChildHandle[Any]:
@@ -425,12 +418,12 @@ class Decisions(ABC):
         seq = self._seq + 1
         if self._is_volatile:
             fields["volatile"] = True
-        if self._script is not None or self._earlier_calls:
+        if self._answers.is_repair or self._earlier_calls:
             self._identify(kind, fields, seq)
         self.loop.causes.work_started()
-        ids = self._recorded_ids.get(seq, {})
+        ids = self._record.ids.get(seq, {})
         self._keys.reserve(ids)
-        if self.origin and not ids and seq > self._last_recorded_request:
+        if self.origin and not ids and seq > self._record.last_request:
             ids = self._new_key(kind, fields, seq)
         return self.decide(kind, **fields, **ids)
 
@@ -446,25 +439,13 @@ class Decisions(ABC):
     def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
         """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""
         request = fields | {"cleanup": self.loop.causes.cleanup()}
-        own = {"runId": own_run_id(self.own_run_id, seq)}
-        if self._script is not None:
-            call = self._script.request(kind, request, seq, own["runId"]) or own
-        elif (earlier := self._earlier_calls.take(kind, request)) is not None:
-            call = earlier
-        else:
-            refusal = self._earlier_calls.refusal(request)
-            ids = self._recorded_ids.get(seq, {})
-            is_allowed = "runId" in ids and "reused" not in ids  # by a later repair
-            if not refusal or is_allowed:
-                return
-            call = own | refusal
-        is_awaited = fields.get("awaited", True)
-        if outcome_of(call) and not is_awaited:
-            raise RepeatError(call["error"])
-        if outcome_of(call) and self._script is None:
-            self._outcomes[seq] = outcome_of(call)
-        is_reused = outcome_of(call) or (call is not own and not is_awaited)
-        self._recorded_ids[seq] = key_fields(call) | ({"reused": True} if is_reused else {})
+        new = {"seq": seq, "runId": own_run_id(self.own_run_id, seq)}
+        if call := identify(
+            self._answers, self._earlier_calls, kind, request, new, self._record.ids.get(seq, {})
+        ):
+            self._record.ids[seq], outcome = call
+            if outcome:
+                self._outcomes[seq] = outcome
 
     def _request(
         self, returns: Callable[..., Any] | None, fields: dict[str, Any], options: ActivityOptions
@@ -523,7 +504,7 @@ class Decisions(ABC):
             if not pending.is_stopping:
                 self._raise_in(pending, {"reason": "schedule_to_close", "error": reason})
 
-    def _raise_in(self, pending: Pending, failure: dict[str, Any]) -> None:
+    def _raise_in(self, pending: Pending, failure: Outcome) -> None:
         """Pass the failure of an activity or child to the code that awaits it."""
         reason, text, details = (
             failure.get("reason", ""),
@@ -555,8 +536,7 @@ class Decisions(ABC):
         if when >= _NEVER:
             return
         fires_at, now = from_micros(round(when * 1_000_000)), self.now
-        if self._script is not None:
-            self._script.timer(fires_at.isoformat(), self._seq + 1)
+        self._answers.timer(fires_at.isoformat(), self._seq + 1)
         seq = self.decide(Kind.TIMER_WANTED, fireAt=fires_at.isoformat()).seq
         self._timers.add(seq, fires_at, fires_at - now, handle)
 
@@ -592,14 +572,16 @@ class Decisions(ABC):
         if not self._is_in_condition:
             self.may_decide()
         if change not in self._patched:
-            recorded = self._changes[self.chapter]
-            in_script = self._script is not None and change in self._script.patches
-            self._patched[change] = change in recorded or in_script or not self.is_replaying
+            recorded = self._record.patches[self.chapter]
+            self._patched[change] = (
+                change in recorded or self._answers.has_patch(change) or not self.is_replaying
+            )
             if self._patched[change]:
                 self._asked_patches.add((self.chapter, change))
             if self._patched[change] and change not in recorded:
                 recorded.add(change)
-                self.decide(Kind.PATCHED, None, name=change, **({} if is_deprecated else {"required": True}))
+                marker: EventData = {"name": change} if is_deprecated else {"name": change, "required": True}
+                self.decide(Kind.PATCHED, **marker)
         return self._patched[change]
 
     def side_effect(self, function: Callable[[], Any], args: Any = None) -> Any:
@@ -609,12 +591,11 @@ class Decisions(ABC):
         again if they were corrected.
         """
         self.may_decide()
-        recorded = self._notes.get(self._seq + 1)
-        if recorded is None and self._script and (note := self._script.note()) and note.get("args") == args:
-            recorded = note
-        return self._decide_note((recorded or self._note(function)) | ({"args": args} if args else {}))
+        recorded = self._record.notes.get(self._seq + 1) or self._answers.note(args)
+        note = recorded or self._note(function)
+        return self._decide_note(note | {"args": args} if args else note)
 
-    def _decide_note(self, note: dict[str, Any]) -> Any:
+    def _decide_note(self, note: EventData) -> Any:
         self.volatile()
         self.decide(Kind.NOTED, **note)
         if "error" in note:
@@ -623,7 +604,7 @@ class Decisions(ABC):
             raise error
         return data.fresh(note["value"])
 
-    def _note(self, function: Callable[[], Any]) -> dict[str, Any]:
+    def _note(self, function: Callable[[], Any]) -> EventData:
         """Call a side effect and return the data of its event."""
         try:
             with self.looking(ReadOnly.SIDE_EFFECT):
@@ -663,7 +644,7 @@ class Decisions(ABC):
         return future
 
     def arguments(
-        self, function: Callable[..., Any], values: data.Values
+        self, function: Callable[..., Any], values: Mapping[str, Any]
     ) -> tuple[list[Any], dict[str, Any]]:
         """Return the arguments for a function of the workflow. Raises TypeError, ValueError.
 
@@ -676,22 +657,16 @@ class Decisions(ABC):
         def complete() -> data.Values:
             return data.pack(function, *data.unpack(function, values))
 
-        if _has_arguments(self._next_note(), function):
+        recorded = self._record.note_after(self._input_number, self._seq + 1)
+        if _has_arguments(self._answers.next_note(recorded), function):
             values = self.side_effect(complete)
-        elif data.computes_defaults(function) and (self._script is not None or not self.is_replaying):
+        elif data.computes_defaults(function) and (self._answers.is_repair or not self.is_replaying):
             self.may_decide()
             values = self._decide_note(self._note(complete) | {"of": function.__name__})
         return self._note_input(data.unpack(function, values))
 
-    def _next_note(self) -> dict[str, Any] | None:
-        """Return the recorded side effect that would be the next one of this step."""
-        if self._script is not None:
-            return self._script.next_note
-        seq = self._seq + 1
-        return self._notes[seq] if self._note_inputs.get(seq) == self._input_number else None
 
-
-def _has_arguments(note: dict[str, Any] | None, function: Callable[..., Any]) -> bool:
+def _has_arguments(note: EventData | None, function: Callable[..., Any]) -> bool:
     """Return whether a side effect has recorded the arguments of a function. Earlier releases wrote no `of`."""
     if note is None or "of" in note:
         return note is not None and note["of"] == function.__name__

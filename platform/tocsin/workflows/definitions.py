@@ -13,7 +13,7 @@ import asyncio
 import decimal
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
@@ -134,7 +134,7 @@ class Activity(Generic[P, R]):
         )
         return replace(self, options=changed(self.options, options, f"activity {self.name}"))
 
-    async def execute(self, values: data.Values, instead: Callable[..., Any] | None = None) -> Any:
+    async def execute(self, values: Mapping[str, Any], instead: Callable[..., Any] | None = None) -> Any:
         """Run the function with packed arguments, or `instead` in a test; return the result as JSON."""
         with decimal.localcontext(self.decimals):
             return await run_function(instead or self.function, self.function, values, is_public=False)
@@ -232,7 +232,7 @@ def when_awaited(make_request: Callable[[], Awaitable[Any]]) -> Coroutine[Any, A
 async def run_function(
     function: Callable[..., Any],
     annotated: Callable[..., Any],
-    values: data.Values,
+    values: Mapping[str, Any],
     *,
     is_public: bool = True,
 ) -> Any:

@@ -10,6 +10,7 @@ releases refuse tasks with unknown keys.
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
@@ -20,7 +21,7 @@ _OF_FUNCTIONS = ("workflow", "celery", "function")
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
 
 
-def with_text(document: dict[str, Any]) -> dict[str, Any]:
+def with_text(document: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the document for a jsonb column, with its text if jsonb would change one of its values."""
     if all(_is_kept(value) for value in document.values()):
         return document

@@ -20,7 +20,7 @@ import decimal
 import logging
 import platform
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -30,9 +30,11 @@ from typing import Any, NoReturn, cast
 from tocsin.clock import to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import data, messages
+from tocsin.workflows.answers import ID_FIELDS, LIVE, Replay
 from tocsin.workflows.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending, Position
 from tocsin.workflows.definitions import Workflow, caller, calling_workflow
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError, describe
+from tocsin.workflows.event_data import Continued, EventData, RequestEnded, Reset, from_json
 from tocsin.workflows.history import (
     ENDINGS,
     ENDS_OF_REQUESTS,
@@ -44,13 +46,14 @@ from tocsin.workflows.history import (
     WARN_BYTES,
     Event,
     Kind,
+    without,
 )
-from tocsin.workflows.identity import KEY_FIELDS, key_fields
+from tocsin.workflows.identity import key_fields
 from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.mailbox import Mailbox
 from tocsin.workflows.memory import reachable_bytes
 from tocsin.workflows.plain_json import json_size
-from tocsin.workflows.repair import EarlierCalls, Script, corrected_key, outcome_of, without
+from tocsin.workflows.repair import EarlierCalls, Script, corrected_key, outcome_of
 from tocsin.workflows.rules import CURRENT_RULES, Rules, chapter_rules, rules_of_chapter
 from tocsin.workflows.stacks import short_stacks
 from tocsin.workflows.timers import is_limit
@@ -60,8 +63,7 @@ PYTHON = ".".join(platform.python_version_tuple()[:2])
 _VALUES = ("args", "kwargs", "task", "result", "labels")  # data of a decision that a replay compares
 _OPENINGS = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)  # inputs that no message can precede
 _MAX_REPLAYS = 8  # of one history, each with other signals postponed
-_IDS = (*KEY_FIELDS, "origin", "reused")  # data of a request that a replay takes from the history
-_AGAIN = {"again": True, "known": True}
+_AGAIN: EventData = {"again": True, "known": True}
 
 
 def current(name: str) -> Execution:
@@ -158,7 +160,7 @@ class Execution(Decisions):
         state = {name: list(islice(items, MAX_STORED_NAMES)) for name, items in lists.items() if items}
         return {"events": self.events, **state, **cancelled}
 
-    def query(self, name: str, values: data.Values) -> Any:
+    def query(self, name: str, values: Mapping[str, Any]) -> Any:
         """Return the result of a query; see `Mailbox.query`."""
         return self.mailbox.query(name, values)
 
@@ -216,7 +218,7 @@ class Execution(Decisions):
         last = max((place for place, event in enumerate(events) if event.kind in INPUTS), default=0)
         open_end = open_end or bool(events and events[-1].data.get("more"))
         chapter, rules = self.chapter, self.rules
-        self._replaying = True
+        self._answers = replay = Replay()
         try:
             for place, event in enumerate(events):
                 self._count(event)
@@ -226,7 +228,7 @@ class Execution(Decisions):
                     yield
                     self._expect_no_decision(str(event))
                     if open_end and place == last:
-                        self._open_after = sum(item.kind is not Kind.PATCHED for item in events[last + 1 :])
+                        replay.open_after = sum(item.kind is not Kind.PATCHED for item in events[last + 1 :])
                     self._apply(event)
                 elif event.kind is not Kind.PATCHED:
                     self._compare(event, rules)
@@ -238,37 +240,20 @@ class Execution(Decisions):
                 self.events -= 1
             self.mailbox.expect_functions()
         finally:
-            self._replaying, self._open_after = False, None
+            self._answers = LIVE
 
     def _remember(self, events: Sequence[Event]) -> None:
-        """Keep the recorded results that the code needs instead of new ones."""
+        """Keep the recorded answers and refusals that the code needs instead of new ones."""
         chapter, input_number, decision_count = self.chapter, self.events + 1, 0
-        digests: dict[int, str] = {}
+        self._record.add(events, input_number, chapter)
         for number, event in enumerate(events, start=input_number):
             if event.kind in INPUTS or number == input_number:
                 input_number, decision_count = number, 0
             elif event.kind is not Kind.PATCHED:
                 decision_count += 1
-            if (
-                event.kind is Kind.ACTIVITY_WANTED
-                and "digest" in event.data
-                and "afterError" not in event.data
-            ):
-                digests[event.seq] = event.data["digest"]
-            elif digests and event.kind is Kind.ACTIVITY_ENDED and event.seq in digests:
-                self._digests[event.seq] = digests.pop(event.seq)
             match event.kind:
                 case Kind.STARTED | Kind.CONTINUED:
                     chapter = event.data.get("chapter", 1)
-                case Kind.NOTED:
-                    self._notes[event.seq] = without(event.data, "cleanup", "more")
-                    self._note_inputs[event.seq] = input_number
-                case Kind.ACTIVITY_WANTED | Kind.CHILD_WANTED:
-                    self._last_recorded_request = max(self._last_recorded_request, event.seq)
-                    if ids := {name: event.data[name] for name in _IDS if name in event.data}:
-                        self._recorded_ids.setdefault(event.seq, ids)
-                case Kind.PATCHED:
-                    self._changes[chapter].add(event.data["name"])
                 case Kind.REFUSED:
                     self.mailbox.expect_refused_signal(event.data, Position(input_number, decision_count - 1))
                 case Kind.UPDATED if event.data.get("refused"):
@@ -338,9 +323,9 @@ class Execution(Decisions):
         # Recorded, because a replay may count other bytes, and earlier releases have counted none.
         if self.chapter_bytes >= WARN_BYTES and event.kind is not Kind.CONTINUED:
             event = replace(event, data=event.data | {"long": True})
-        elif "long" in event.data and self._script is None:  # a message that a reset delivers again
+        elif "long" in event.data and not self._answers.is_repair:  # a message that a reset delivers again
             event = replace(event, data=without(event.data, "long"))
-        if self._script is None:
+        if not self._answers.is_repair:
             self.mailbox.mark_signals(event)
         self._count(event)
         self._apply(event)
@@ -356,7 +341,9 @@ class Execution(Decisions):
                     self._outcomes[seq] = outcome
                 elif seq in self._pending:
                     kind = ENDS_OF_REQUESTS[self._pending[seq].request.kind]
-                    events += self._step(Event(kind=kind, at=self.now, data={"seq": seq, **outcome}))
+                    events += self._step(
+                        Event(kind=kind, at=self.now, data=from_json({"seq": seq, **outcome}))
+                    )
         return events
 
     def _due_before(self, event: Event) -> list[Event]:
@@ -387,14 +374,14 @@ class Execution(Decisions):
     # Repairs; see `repair`.
 
     def repair(
-        self, script: dict[str, Any], reset: Event, inbox: Sequence[Event] = (), precedes: int = 0
+        self, script: Mapping[str, Any], reset: Event, inbox: Sequence[Event] = (), precedes: int = 0
     ) -> list[Event]:
         """Pass the steps of a script and then the reset; return the events to add to the copied history.
 
         The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
         Raises RepeatError.
         """
-        self._script = progress = Script(script, self.own_run_id, reset.at.isoformat(), self._classes)
+        self._answers = progress = Script(script, self.own_run_id, reset.at.isoformat(), self._classes)
         self.mailbox.refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
         events, steps = self._take_decided(), deque(script["steps"])
         while not self.ended:
@@ -411,8 +398,8 @@ class Execution(Decisions):
                 for seq, call in progress.end_step().items():
                     if seq in self._pending:
                         request = self._pending[seq].request.data
-                        request.update(corrected_key(call, request))
-        self._script = None
+                        request.update(from_json(corrected_key(call, request)))
+        self._answers = LIVE
         is_same_chapter = self.chapter == script["chapter"]
         attached = progress.attached if is_same_chapter else {}
         calls = progress.calls.remaining() if is_same_chapter else []
@@ -420,7 +407,7 @@ class Execution(Decisions):
         calls += [{"seq": seq, "runId": call["runId"], **outcome_of(call)} for seq, call in attached.items()]
         if self.ended:
             unread = ((Kind(step["kind"]), step["data"]) for step in steps if step["kind"] in MESSAGES)
-            events[-1].data.update(messages.listed(unread), calls=calls)
+            events[-1].data.update(from_json(messages.listed(unread) | {"calls": calls}))
             return events
         timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
         reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
@@ -451,7 +438,7 @@ class Execution(Decisions):
 
     def _input_of(self, step: dict[str, Any], script: Script) -> Event | None:
         """Return the input of a step with the numbers of the new history; None if the code does not wait for it."""
-        kind, fields = Kind(step["kind"]), dict(step["data"])
+        kind, fields = Kind(step["kind"]), from_json(dict(step["data"]))
         if "seq" in fields:
             seq = fields["seq"] = script.new_seq(fields["seq"])
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
@@ -463,7 +450,7 @@ class Execution(Decisions):
             fields["jumps"] = []  # filled when the code reaches them
         return Event(kind=kind, at=datetime.fromisoformat(step["at"]), data=fields)
 
-    def _reset(self, reset: dict[str, Any]) -> None:
+    def _reset(self, reset: Reset) -> None:
         """Continue as another run, and request again what was in progress.
 
         A repair has `calls`, of which those with a `seq` are pending, and new times of `timers`. A reset to an input
@@ -478,22 +465,22 @@ class Execution(Decisions):
                 self._outcomes[seq] = {"reason": "cancelled", "error": STOPPED}
             elif pending is not None:
                 self._outcomes.pop(seq, None)
-                fields = without(pending.request.data, *_IDS)
+                fields = without(pending.request.data, *ID_FIELDS)
                 if reset.get("open") or "calls" in reset:
                     first_run = calls.get(seq, pending.request.data).get("runId")
-                    fields |= key_fields(pending.request.data)
+                    fields |= from_json(key_fields(pending.request.data))
                     fields["runId"] = first_run or own_run_id(self.run_id, seq)
                 self._pending[seq] = replace(
                     pending, request=replace(pending.request, at=self.now, data=fields)
                 )
                 self._decided.append(self._pending[seq].request)
-        for seq, at in reset.get("timers", {}).items():
-            self._timers.move(int(seq), datetime.fromisoformat(at))
+        for timer, at in reset.get("timers", {}).items():
+            self._timers.move(int(timer), datetime.fromisoformat(at))
         self._earlier_calls = EarlierCalls(
             (call for call in reset.get("calls", ()) if "seq" not in call), self._classes
         )
         self.run_id = reset.get("to", self.own_run_id)
-        self.deadline = datetime.fromisoformat(reset["deadline"]) if reset.get("deadline") else None
+        self.deadline = _time_of(reset.get("deadline"))
 
     # Inputs.
 
@@ -573,7 +560,7 @@ class Execution(Decisions):
                 return True
         return False
 
-    def _begin(self, first: dict[str, Any]) -> None:
+    def _begin(self, first: Continued) -> None:
         """Start a chapter with the data of its first event."""
         if self._main is not None:
             previous_loop, self._pending = self.loop, {}
@@ -584,7 +571,7 @@ class Execution(Decisions):
         self._context.run(chapter_rules.set, self.rules)
         self.attempt = first.get("attempt", 1)
         self.workflow_id, self.context = first.get("workflowId", self.workflow_id), first.get("context", {})
-        self.deadline = datetime.fromisoformat(first["deadline"]) if first.get("deadline") else None
+        self.deadline = _time_of(first.get("deadline"))
         seed = first.get("seed", self.own_run_id)
         self.run_id = first.get("run", seed if self.chapter == 1 else self.own_run_id)
         self.events_seen = 1 if self.rules.counts_events_by_chapter else self.events
@@ -593,7 +580,7 @@ class Execution(Decisions):
             self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
         self._seed, self.origin = seed, first.get("origin", self.origin)
-        self._recorded_ids = {seq: ids for seq, ids in self._recorded_ids.items() if seq > self._seq}
+        self._record.ids = {seq: ids for seq, ids in self._record.ids.items() if seq > self._seq}
         self._python, self.was_handed_over = first.get("python", ""), "more" in first
         self._cancel_next = first.get("cancel")
         self.mailbox.begin_chapter(first)
@@ -601,7 +588,7 @@ class Execution(Decisions):
         self._code = _Code(self._run(first))
         self._main = self.start_task(self._code)
 
-    async def _run(self, values: data.Values) -> None:
+    async def _run(self, values: Continued) -> None:
         try:
             if self._cancelled is not None:  # before its start
                 raise asyncio.CancelledError
@@ -615,7 +602,7 @@ class Execution(Decisions):
                 self.decide(Kind.SUCCEEDED, result=result)
                 self.ended = True
 
-    def _chapter_arguments(self, values: data.Values) -> tuple[list[Any], dict[str, Any]]:
+    def _chapter_arguments(self, values: Continued) -> tuple[list[Any], dict[str, Any]]:
         try:
             return self.arguments(self.workflow.function, values)
         except Exception as error:
@@ -697,7 +684,7 @@ class Execution(Decisions):
             seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=CURRENT_RULES.number, python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
         )  # fmt: skip
-        if self.find_successor and not self._replaying and self._script is None:
+        if self.find_successor and self._answers.is_live:
             self.successor = self.find_successor(values)
         if self.has_left:
             continued.data["more"] = self.ended = True
@@ -706,7 +693,7 @@ class Execution(Decisions):
 
     # Results of activities.
 
-    def _end(self, pending: Pending, ended: dict[str, Any]) -> None:
+    def _end(self, pending: Pending, ended: RequestEnded) -> None:
         if pending.future.done() or pending.is_stopping:  # the code has cancelled the activity
             return
         if "error" in ended:
@@ -768,7 +755,7 @@ def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:
     if not inputs or inputs[0].kind not in (Kind.STARTED, Kind.CONTINUED):
         return inputs
     first, *later = inputs
-    fields = {**first.data, "rules": CURRENT_RULES.number, "python": PYTHON}
+    fields: EventData = {**first.data, "rules": CURRENT_RULES.number, "python": PYTHON}
     cancel = next((event for event in later if event.kind is Kind.CANCEL), None)
     if cancel is not None and not fields.get("begun"):
         fields["cancelled"] = cancel.data.get("reason") or "cancelled on request"
@@ -786,11 +773,15 @@ def _with_early_messages(inputs: Sequence[Event]) -> Sequence[Event]:
     ]
 
 
+def _time_of(text: str | None) -> datetime | None:
+    return datetime.fromisoformat(text) if text else None
+
+
 def _is_readable_signal(event: Event) -> bool:
     return event.kind is Kind.SIGNAL and "refusal" not in event.data
 
 
-def _with_signals(first: dict[str, Any], signals: Sequence[Event]) -> dict[str, Any]:
+def _with_signals(first: EventData, signals: Sequence[Event]) -> EventData:
     """Return the data of a chapter's first event with further signals."""
     readable = [event.data for event in signals if _is_readable_signal(event)]
     return first | {"signals": [*first.get("signals", ()), *readable]} if readable else first

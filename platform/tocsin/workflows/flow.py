@@ -12,6 +12,7 @@ from uuid import UUID
 from tocsin.ids import RunKey
 from tocsin.workflows import data, messages
 from tocsin.workflows.definitions import Workflow
+from tocsin.workflows.event_data import EventData, from_json
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.messages import Method
 from tocsin.workflows.simulation import Simulation
@@ -147,7 +148,7 @@ class Flow(Generic[R]):
         number, update = str(len(self.history)), messages.pack(name, args, kwargs)
         self._message(Kind.UPDATE, {**update, "id": number})
 
-        def answer() -> dict[str, Any] | None:
+        def answer() -> EventData | None:
             answers = (event.data for event in self.history[int(number) :] if event.kind is Kind.UPDATED)
             return next((answer for answer in answers if answer["id"] == number), None)
 
@@ -192,7 +193,7 @@ class Flow(Generic[R]):
 
     def _message(self, kind: Kind, values: dict[str, Any]) -> None:
         assert not self.ended, "the workflow has ended"
-        self._simulation.send(self._run, Event(kind=kind, at=self.now, data=values))
+        self._simulation.send(self._run, Event(kind=kind, at=self.now, data=from_json(values)))
 
     def _wait_for(self, condition: Callable[[], bool]) -> bool:
         """Let time pass until the condition holds, or no workflow has a further step; return whether it holds."""

@@ -11,12 +11,15 @@ earlier events are no longer needed. Each chapter has its `rules`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, TypeVar, cast
 
+from tocsin.workflows.event_data import EventData, from_json
+
+Fields = TypeVar("Fields", bound=Mapping[str, Any])
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
 WARN_BYTES = 20_000_000  # the same for the JSON of a chapter's events
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
@@ -32,52 +35,34 @@ MAX_STORED_NAMES = 50  # of each list in `Execution.wait_state`
 
 
 class Kind(StrEnum):
-    """Kind of an event. The values are stored."""
+    """Kind of an event, with the class of its data in `event_data`. The values are stored."""
 
-    # Inputs of a repair may have `jumps`: see `Decisions._jump`. Decisions may have `cleanup` (the block that was
-    # handling an exception), `volatile` (the code had read its clock or random numbers) and `more` (the step is
-    # stored in parts). Inputs have `long` once their chapter has WARN_BYTES.
-    # Input: name, args, kwargs, workflowId, context, seed, origin, signals, rules, python, deadline;
-    # cancelled, begun.
-    STARTED = "started"
-    ACTIVITY_ENDED = "activity_ended"  # input: seq, and result or error; repeatable, if a repair may retry it
-    CHILD_ENDED = "child_ended"  # input: the same, of a child workflow; `type` and `reason` of its last event
-    TIMER_FIRED = "timer_fired"  # input: seq
-    # Input: name, args; withStart; refusal, if it cannot be read; joined, if the next message is received with it;
-    # known, whether the code had this name; unhandled, if it had no function yet; again, if it repeats a signal that
-    # an earlier release could not handle.
-    SIGNAL = "signal"
-    UPDATE = "update"  # input: name, id, args; refusal, joined
-    CANCEL = "cancel"  # input: reason
-    RESET = "reset"  # input: from and to, the IDs of the two runs; deadline; see `Execution._reset`
-    REPAIR = "repair"  # only in the inbox: the script of a repair, which a worker turns into a reset
-    QUERY = "query"  # only in the inbox: name, id, args
+    # Inputs.
+    STARTED = "started"  # Started
+    ACTIVITY_ENDED = "activity_ended"  # RequestEnded
+    CHILD_ENDED = "child_ended"  # RequestEnded
+    TIMER_FIRED = "timer_fired"  # only `seq`
+    SIGNAL = "signal"  # Message
+    UPDATE = "update"  # Message
+    CANCEL = "cancel"  # only `reason`
+    RESET = "reset"  # Reset
+    REPAIR = "repair"  # only in the inbox: Repair, which a worker turns into a reset
+    QUERY = "query"  # only in the inbox: Message
 
-    # Decision: seq, name, args, kwargs, options; its key (see `identity`); reused, after a reset.
-    # Instead of the arguments: recordArgs, digest, afterError; see `Decisions.unrecorded_activity`.
-    ACTIVITY_WANTED = "activity_wanted"
-    # Decision: seq, name, args, kwargs, onParentEnd, awaited, id, pool, concurrency, options, origin.
-    CHILD_WANTED = "child_wanted"
-    TIMER_WANTED = "timer_wanted"  # decision: seq, fireAt
-    # Decision: seq of an activity or child that is no longer needed; unlessStarted; waits, `activity` or
-    # `child`, if the code waits for its end.
-    DROPPED = "dropped"
-    # Decision: seq, and value or error of a side effect; of, the function whose arguments the value is.
-    NOTED = "noted"
-    LABELLED = "labelled"  # decision: labels of the run that change; null removes one
-    PATCHED = (
-        "patched"  # decision: name of the change that this workflow has; required, until it is deprecated
-    )
-    REFUSED = "refused"  # decision: name of a signal with invalid arguments, error; digest of those
-    # Decision: id, and result or error; refused, if it was not executed; unknown; late, after the main function.
-    UPDATED = "updated"
-    # Decision, and then input: as STARTED, and chapter, after, run, updates, cancel, attempt.
-    CONTINUED = "continued"
-    SUCCEEDED = "succeeded"  # decision: result; as in all endings, signals that the code could not receive
-    # Decision: error, traceback, details, permanent, causes, handling, retryAt; cut, if the worker ended the
-    # workflow; calls; type, of the exception behind an ActivityError; reason, for the parent.
-    FAILED = "failed"
-    CANCELLED = "cancelled"  # decision: error
+    # Decisions.
+    ACTIVITY_WANTED = "activity_wanted"  # Request
+    CHILD_WANTED = "child_wanted"  # Request
+    TIMER_WANTED = "timer_wanted"  # TimerWanted
+    DROPPED = "dropped"  # Dropped
+    NOTED = "noted"  # Noted
+    LABELLED = "labelled"  # Labelled
+    PATCHED = "patched"  # Patched
+    REFUSED = "refused"  # Answered
+    UPDATED = "updated"  # Answered
+    CONTINUED = "continued"  # Continued
+    SUCCEEDED = "succeeded"  # Ending
+    FAILED = "failed"  # Ending
+    CANCELLED = "cancelled"  # Ending
 
 
 INPUTS = frozenset(
@@ -105,7 +90,7 @@ class Event:
 
     kind: Kind
     at: datetime
-    data: dict[str, Any] = field(default_factory=dict)  # JSON
+    data: EventData = field(default_factory=EventData)
     item: str = ""  # key of an input in the inbox
     # Of a message or a repair in the inbox: the number of the input that would have ended the workflow too early.
     precedes: int = field(default=0, compare=False)
@@ -113,7 +98,7 @@ class Event:
 
     def with_arguments(self) -> Event:
         """Return the request in the form that is executed: with its arguments, recorded or not."""
-        return self if self.arguments is None else replace(self, data=self.data | self.arguments)
+        return self if self.arguments is None else replace(self, data=from_json(self.data | self.arguments))
 
     @property
     def seq(self) -> int:
@@ -124,6 +109,11 @@ class Event:
         """Return the kind with the name or number, for errors."""
         name = self.data.get("name") or (self.seq or "")
         return f"{self.kind} {name}".strip()
+
+
+def without(data: Fields, *names: str) -> Fields:
+    """Return a copy without these fields."""
+    return cast(Fields, {name: value for name, value in data.items() if name not in names})
 
 
 def gives_up(event: Event) -> bool:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import weakref
 from collections import deque
-from collections.abc import Coroutine, Iterator
+from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from inspect import iscoroutinefunction
 from itertools import islice
@@ -15,12 +15,13 @@ from typing import Any
 from tocsin.workflows import data, messages
 from tocsin.workflows.decisions import ContinueAsNew, Decisions, Position
 from tocsin.workflows.errors import HandlerError, describe, traceback_of
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.event_data import Continued, EventData
+from tocsin.workflows.history import Event, Kind, without
 from tocsin.workflows.identity import current_update
 from tocsin.workflows.loop import Closed, Interrupted
 from tocsin.workflows.messages import Function, Message, Update
 from tocsin.workflows.read_only import changes_undone
-from tocsin.workflows.repair import digest_of, without
+from tocsin.workflows.repair import digest_of
 from tocsin.workflows.stacks import stack_of
 
 log = logging.getLogger(__name__)
@@ -32,10 +33,10 @@ class Mailbox:
 
     def __init__(self, owner: Decisions) -> None:
         self._owner_reference = weakref.ref(owner)  # a cycle would leave both to the garbage collector
-        self.refusals: dict[str, dict[str, Any]] = {}  # recorded refusals of updates, by the update's ID
+        self.refusals: dict[str, EventData] = {}  # recorded refusals of updates, by the update's ID
         self._refusal_positions: dict[tuple[int, str], Position] = {}  # by chapter and the update's ID
-        self._signal_refusals: dict[int, dict[str, Any]] = {}  # by the number of the input that they follow
-        self._refused_calls: dict[Position, dict[str, Any]] = {}
+        self._signal_refusals: dict[int, EventData] = {}  # by the number of the input that they follow
+        self._refused_calls: dict[Position, EventData] = {}
         self._search_positions: set[Position] = set()  # at which a replay searches the waiting messages
         self.survived_interruptions = 0  # of validators, whose updates were refused
         self.clear()
@@ -45,7 +46,7 @@ class Mailbox:
         self.signals: dict[str, Function] = {}
         self.queries: dict[str, Function] = {}
         self.updates: dict[str, Update] = {}
-        self.postponed: list[dict[str, Any]] = []  # signals for which only this release has a function
+        self.postponed: list[EventData] = []  # signals for which only this release has a function
         self.delivered_names: set[str] = set()  # of signals that a replay does not postpone
         self.is_joined = False  # only the function of the last message has run, and the next message follows
         self._waiting: deque[Message] = deque()  # without a function yet, in the order of arrival
@@ -84,7 +85,7 @@ class Mailbox:
 
     # Start and end of a chapter.
 
-    def begin_chapter(self, first_event: dict[str, Any]) -> None:
+    def begin_chapter(self, first_event: Continued) -> None:
         """Take the messages in the data of a chapter's first event."""
         self._waiting.extend(item for item in messages.listed_in(first_event) if not self._postpones(item[1]))
         self._update_ids.update(update["id"] for update in first_event.get("updates", ()))
@@ -125,10 +126,10 @@ class Mailbox:
         """Return whether the code has a function for this signal, or may still define one."""
         return name in self.signals or self._has_name({"name": name})
 
-    def _has_name(self, message: dict[str, Any]) -> bool:
+    def _has_name(self, message: EventData) -> bool:
         return message["name"] in messages.names_in(self._owner.workflow.function)
 
-    def _postpones(self, signal: dict[str, Any]) -> bool:
+    def _postpones(self, signal: EventData) -> bool:
         """Keep a signal that the release which recorded it could not handle, and return whether it is one.
 
         Its function would change the recorded decisions, so the signal is passed `again` after the replay.
@@ -183,7 +184,7 @@ class Mailbox:
             self._update(update)
         return bool(updates)
 
-    def _deliver(self, kind: Kind, message: dict[str, Any]) -> None:
+    def _deliver(self, kind: Kind, message: EventData) -> None:
         owner, name = self._owner, message["name"]
         if kind is Kind.UPDATE:
             self._update_ids.add(message["id"])
@@ -197,7 +198,7 @@ class Mailbox:
         else:
             self._start(self._handle(self.signals[name], message))
 
-    def _take_waiting(self, kind: Kind, name: str | None = None) -> list[dict[str, Any]]:
+    def _take_waiting(self, kind: Kind, name: str | None = None) -> list[EventData]:
         """Remove and return the waiting messages of this kind, and of this name if one is given."""
         waiting, self._waiting, matches = self._waiting, deque(), []
         for message in waiting:
@@ -227,7 +228,7 @@ class Mailbox:
             elif (coroutine := self._call(function, signal)) is not None:
                 self._start(self._finish(coroutine, signal))
 
-    def expect_refused_signal(self, refusal: dict[str, Any], position: Position) -> None:
+    def expect_refused_signal(self, refusal: EventData, position: Position) -> None:
         """Repeat the recorded refusal of a signal, also if its function now accepts the arguments.
 
         Only the `digest` shows which of the signals that have waited was refused.
@@ -237,7 +238,7 @@ class Mailbox:
         if "digest" in refusal:
             self._refused_calls[position] = refusal
 
-    def _deliverable(self) -> Iterator[dict[str, Any]]:
+    def _deliverable(self) -> Iterator[EventData]:
         """Remove and yield the first waiting signals whose functions can run now; others wait for the next pause."""
         place = 0
         while place < len(self._waiting):
@@ -253,11 +254,11 @@ class Mailbox:
                 del self._waiting[place]
                 yield signal
 
-    async def _handle(self, function: Function, signal: dict[str, Any]) -> None:
+    async def _handle(self, function: Function, signal: EventData) -> None:
         if (coroutine := self._call(function, signal)) is not None:
             await self._finish(coroutine, signal)
 
-    def _call(self, function: Function, signal: dict[str, Any]) -> Coroutine[Any, Any, Any] | None:
+    def _call(self, function: Function, signal: EventData) -> Coroutine[Any, Any, Any] | None:
         """Call the function of a signal; return the coroutine of an async one. Refuse invalid arguments."""
         owner, name = self._owner, signal["name"]
         recorded = self._refused_calls.get(owner.position) if owner.is_replaying else None
@@ -280,7 +281,7 @@ class Mailbox:
             return result if asyncio.iscoroutine(result) else None
         return None
 
-    async def _finish(self, coroutine: Coroutine[Any, Any, Any], signal: dict[str, Any]) -> None:
+    async def _finish(self, coroutine: Coroutine[Any, Any, Any], signal: EventData) -> None:
         with _failing(self._owner, signal):
             await coroutine
 
@@ -294,7 +295,7 @@ class Mailbox:
             )
         self.queries[name] = function
 
-    def query(self, name: str, values: data.Values) -> Any:
+    def query(self, name: str, values: Mapping[str, Any]) -> Any:
         """Return the result of a query as JSON. Raises LookupError for an unknown name, and the function's errors."""
         owner = self._owner
         if name == "stack" and name not in self.queries:
@@ -313,28 +314,28 @@ class Mailbox:
         """Set the function for updates of this name."""
         self.updates[name], self._needs_search = handler, True
 
-    def expect_refusal(self, refusal: dict[str, Any], chapter: int, position: Position) -> None:
+    def expect_refusal(self, refusal: EventData, chapter: int, position: Position) -> None:
         """Repeat a recorded refusal at its position, because the replaying code may define other functions."""
         self.refusals[refusal["id"]] = refusal
         self._refusal_positions[chapter, refusal["id"]] = position
         self._search_positions.add(position)
 
-    def _update(self, update: dict[str, Any]) -> None:
+    def _update(self, update: EventData) -> None:
         handler, rules = self.updates.get(update["name"]), self._owner.rules
         if "refusal" not in update and rules.lets_updates_wait and self._must_wait(handler, update):
             self._waiting.append((Kind.UPDATE, update))
         elif (error := update.get("refusal") or self._refusal(handler, update)) is not None:
-            flags = {"refused": True} if rules.validates_once else {}
+            flags: EventData = {"refused": True} if rules.validates_once else {}
             # Repairs and release 0.3.0 refuse an unknown update on arrival; a misdirected one may have waited.
             if handler is None and rules.awaits_own_update_function and not self._other_kind(update):
                 flags["unknown"] = True
-            self._owner.decide(Kind.UPDATED, id=update["id"], error=error, **flags)
+            self._owner.decide(Kind.UPDATED, **flags | {"id": update["id"], "error": error})
         else:
             assert handler is not None
             self._unanswered[update["id"]] = None
             self._start(self._answer(handler.function, update))
 
-    def _must_wait(self, handler: Update | None, update: dict[str, Any]) -> bool:
+    def _must_wait(self, handler: Update | None, update: EventData) -> bool:
         """Return whether an update waits for its function. A name that the code does not contain is refused."""
         if self._is_closed:
             return True
@@ -354,14 +355,14 @@ class Mailbox:
             return not self.refusals[update["id"]].get("unknown")
         return self._has_name(update)
 
-    def _other_kind(self, update: dict[str, Any]) -> str | None:
+    def _other_kind(self, update: EventData) -> str | None:
         """Return `signal` or `query` if the update has the name of such a function."""
         if update["name"] in self.signals:
             return "signal"
         is_query = update["name"] in self.queries and self._owner.rules.refuses_misdirected_updates
         return "query" if is_query else None
 
-    def _refusal(self, handler: Update | None, update: dict[str, Any]) -> str | None:
+    def _refusal(self, handler: Update | None, update: EventData) -> str | None:
         """Return the reason for refusing an update. The validator runs once; a replay uses its recorded result."""
         owner = self._owner
         if owner.is_replaying and owner.rules.validates_once and (handler or update["id"] in self.refusals):
@@ -381,8 +382,8 @@ class Mailbox:
             return describe(error)
         return None
 
-    async def _answer(self, function: Function, update: dict[str, Any]) -> None:
-        outcome: dict[str, Any]
+    async def _answer(self, function: Function, update: EventData) -> None:
+        outcome: EventData
         owner = self._owner
         has_begun_in_time = not owner.ended
         current_update.set(update["id"])
@@ -405,13 +406,13 @@ class Mailbox:
             return
         self._unanswered.pop(update["id"], None)
         if not owner.ended:
-            owner.decide(Kind.UPDATED, id=update["id"], **outcome)
+            owner.decide(Kind.UPDATED, **outcome | {"id": update["id"]})
         elif has_begun_in_time:
             owner.answer_before_end({"id": update["id"], **outcome, "late": True})
 
 
 @contextmanager
-def _failing(workflow: Decisions, signal: dict[str, Any]) -> Iterator[None]:
+def _failing(workflow: Decisions, signal: EventData) -> Iterator[None]:
     """Fail the workflow if the function of a signal raises."""
     try:
         yield

@@ -20,6 +20,7 @@ from typing_extensions import ParamSpec, TypeVar
 
 from tocsin.workflows import data
 from tocsin.workflows.definitions import Workflow
+from tocsin.workflows.event_data import EventData
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.rules import chapter_rules
 
@@ -68,10 +69,10 @@ class Update(Generic[P, R]):
                 raise TypeError("a validator cannot be async")
 
 
-Message = tuple[Kind, dict[str, Any]]  # a signal or an update, with its data
+Message = tuple[Kind, EventData]  # a signal or an update, with its data
 
 
-def listed(waiting: Iterable[Message]) -> dict[str, list[dict[str, Any]]]:
+def listed(waiting: Iterable[Message]) -> dict[str, Any]:
     """Return messages as `signals` and `updates` of an event; an update has its `place` among all of them."""
     waiting = list(waiting)
     updates = [fields | {"place": n} for n, (kind, fields) in enumerate(waiting) if kind is Kind.UPDATE]

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.execution import PYTHON, Execution
 from tocsin.workflows.history import Event, Kind, deadline_in
 from tocsin.workflows.identity import hash_of
@@ -30,7 +31,9 @@ def retry_time(
     return now + retry.delay
 
 
-def first_event(history: Sequence[Event], run_id: str, now: datetime, new_deadline: dict[str, Any]) -> Event:
+def first_event(
+    history: Sequence[Event], run_id: str, now: datetime, new_deadline: Mapping[str, Any]
+) -> Event:
     """Return the first event of a new chapter with the same arguments, and the signal of the start.
 
     `history` is the chapter that has failed. After a manual retry, the attempts and the timeout begin again.
@@ -43,15 +46,17 @@ def first_event(history: Sequence[Event], run_id: str, now: datetime, new_deadli
     return Event(
         kind=Kind.CONTINUED,
         at=now,
-        data={
-            **limits,
-            **{name: first[name] for name in _SAME_IN_EACH_ATTEMPT if name in first},
-            "signals": [*of_start, *history[-1].data.get("signals", ())],
-            "run": run_id,
-            "chapter": first.get("chapter", 1) + 1,
-            "after": max(first.get("after", 0), *(event.seq for event in history)),
-            "origin": hash_of(first.get("origin", run_id), first.get("chapter", 1)),
-            "rules": CURRENT_RULES.number,
-            "python": PYTHON,
-        },
+        data=from_json(
+            {
+                **limits,
+                **{name: value for name, value in first.items() if name in _SAME_IN_EACH_ATTEMPT},
+                "signals": [*of_start, *history[-1].data.get("signals", ())],
+                "run": run_id,
+                "chapter": first.get("chapter", 1) + 1,
+                "after": max(first.get("after", 0), *(event.seq for event in history)),
+                "origin": hash_of(first.get("origin", run_id), first.get("chapter", 1)),
+                "rules": CURRENT_RULES.number,
+                "python": PYTHON,
+            }
+        ),
     )

@@ -25,14 +25,16 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
 from typing import Any
 
 from tocsin.workflows import codec
 from tocsin.workflows.added_fields import RecordClasses
+from tocsin.workflows.answers import Answers
 from tocsin.workflows.errors import RepeatError
-from tocsin.workflows.history import Kind
+from tocsin.workflows.event_data import EventData
+from tocsin.workflows.history import Kind, without
 from tocsin.workflows.identity import hash_of, key_fields
 
 Call = dict[str, Any]
@@ -42,17 +44,12 @@ REFUSALS = REPEATED_WORK, REPEATED_CLEANUP = "repeated_work", "repeated_cleanup"
 _NO_STEP: dict[str, Any] = {"number": -1, "timers": [], "notes": [], "jumps": []}
 
 
-def outcome_of(call: Call) -> dict[str, Any]:
+def outcome_of(call: Mapping[str, Any]) -> dict[str, Any]:
     """Return the outcome of a call as data of the event that ends it; empty if it has none."""
     return {name: call[name] for name in OUTCOME if name in call}
 
 
-def without(call: Call, *names: str) -> Call:
-    """Return a copy without these fields."""
-    return {name: value for name, value in call.items() if name not in names}
-
-
-def opened(script: dict[str, Any], open_value: Callable[[Any], Any]) -> dict[str, Any]:
+def opened(script: Mapping[str, Any], open_value: Callable[[Any], Any]) -> dict[str, Any]:
     """Return a stored script with decoded values."""
     steps = [
         step
@@ -73,7 +70,7 @@ def _changed(name: str) -> str:
     )
 
 
-def digest_of(request: dict[str, Any]) -> str:
+def digest_of(request: Mapping[str, Any]) -> str:
     """Return a hash of the arguments of a request."""
     text = json.dumps([request.get("args"), request.get("kwargs")], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:32]
@@ -88,7 +85,7 @@ def signature_of(kind: str, request: dict[str, Any]) -> str:
     return f"{_function(kind, request)} {request.get('digest') or digest_of(request)}"
 
 
-def corrected_key(call: Call, request: dict[str, Any]) -> dict[str, Any]:
+def corrected_key(call: Call, request: Mapping[str, Any]) -> dict[str, Any]:
     """Return the key of a call for a request with other arguments, which `activity.once` must tell apart."""
     before, now = (hash_of(call["runId"], item.get("digest") or digest_of(item)) for item in (call, request))
     return key_fields(call) | {"variants": [*call.get("variants", [before]), now]}
@@ -181,13 +178,40 @@ class EarlierCalls:
         return {}
 
 
-class Script:
+def identify(
+    answers: Answers, calls: EarlierCalls, kind: Kind, request: dict[str, Any], new: Call, ids: dict[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]] | None:
+    """Return the key and the outcome to pass on for a request in or after a repair; None for an ordinary request.
+
+    `new` has the `seq` and `runId` of a new call, `ids` the recorded key. Raises RepeatError.
+    """
+    own = {"runId": new["runId"]}
+    if answers.is_repair:
+        call = answers.request(kind, request, new["seq"], own["runId"]) or own
+    elif (earlier := calls.take(kind, request)) is not None:
+        call = earlier
+    else:
+        is_allowed = "runId" in ids and "reused" not in ids  # by a later repair
+        if is_allowed or not (refusal := calls.refusal(request)):
+            return None
+        call = own | refusal
+    outcome, is_awaited = outcome_of(call), request.get("awaited", True)
+    if outcome and not is_awaited:
+        raise RepeatError(call["error"])
+    is_reused = outcome or (call is not own and not is_awaited)
+    # A script has the outcomes of its calls among its steps.
+    return key_fields(call) | ({"reused": True} if is_reused else {}), {} if answers.is_repair else outcome
+
+
+class Script(Answers):
     """Progress of a repair through the steps of its script. `seq` of the old history is called `old`."""
 
-    def __init__(self, script: dict[str, Any], run_id: str, at: str, classes: RecordClasses) -> None:
+    is_live, is_repair = False, True
+
+    def __init__(self, script: Mapping[str, Any], run_id: str, at: str, classes: RecordClasses) -> None:
         """`run_id` and `at` are the new run and the present time."""
         self._jump = {"at": at, "run": run_id}
-        self.patches = set(script["patches"])
+        self._patches = set(script["patches"])
         # Calls by the number of their new request.
         self.attached: dict[int, Call] = {
             call["seq"]: call for call in script["calls"] if "seq" in call and "step" not in call
@@ -212,7 +236,7 @@ class Script:
     def begin(self, step: dict[str, Any]) -> None:
         """Prepare a step, whose input is passed next."""
         self._step = step
-        self._notes = deque(step["notes"])
+        self._notes: deque[EventData] = deque(step["notes"])
         self._timers: dict[str, deque[int]] = defaultdict(deque)
         for timer in step["timers"]:
             self._timers[timer["fireAt"]].append(timer["seq"])
@@ -231,10 +255,12 @@ class Script:
         """Prepare for inputs that are no steps of the script, to which the code responds freely."""
         self.begin(_NO_STEP | {"open": True})
 
-    @property
-    def is_open(self) -> bool:
-        """Whether the code has reached a cause, so that it takes new decisions."""
-        return self._is_cause and not self._expected
+    def repeats(self, decisions: int) -> bool:
+        """Return False once the code has reached a cause."""
+        return not self._is_cause or bool(self._expected)
+
+    def has_patch(self, change: str) -> bool:
+        return change in self._patches
 
     def jumps(self) -> Iterator[dict[str, Any]]:
         """Yield the time and the run of each repair, once, when the code has reached the place where it raised."""
@@ -274,17 +300,16 @@ class Script:
         else:
             self.new_timers.add(seq)
 
-    @property
-    def next_note(self) -> dict[str, Any] | None:
-        """Recorded side effect that `note` returns next."""
+    def next_note(self, recorded: EventData | None) -> EventData | None:
         return self._notes[0] if self._notes else None
 
-    def note(self) -> dict[str, Any] | None:
-        """Return the next recorded side effect of this step."""
+    def note(self, args: Any) -> EventData | None:
+        """Remove the next side effect of this step; return it unless its arguments were corrected."""
         if not self._notes:
             return None
-        self._expected.discard(self._notes[0]["seq"])
-        return without(self._notes.popleft(), "seq", "cleanup")
+        note = self._notes.popleft()
+        self._expected.discard(note["seq"])
+        return without(note, "seq", "cleanup") if note.get("args") == args else None
 
     def _match(self, old: int, seq: int) -> None:
         self._seqs[old] = seq

@@ -12,6 +12,7 @@ from tocsin.workflows import data, next_attempt
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.errors import DeterminismError
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, Event, Kind
 from tocsin.workflows.options import StartOptions
@@ -93,7 +94,7 @@ class SimulatedRun:
         if self.options.timeout_sec is not None:
             values["deadline"] = (now + timedelta(seconds=self.options.timeout_sec)).isoformat()
         early = [replace(message, at=now) for message in self.messages if message.kind is not Kind.QUERY]
-        return self.receive([Event(kind=Kind.STARTED, at=now, data=values), *early], now)
+        return self.receive([Event(kind=Kind.STARTED, at=now, data=from_json(values)), *early], now)
 
     def begin_again(self, now: datetime, messages: Sequence[Event] = ()) -> list[Event]:
         """Begin the next attempt; return the new events."""

@@ -22,6 +22,7 @@ from tocsin.workflows import children, data, id_rules, stand_ins
 from tocsin.workflows.activity_context import ActivityContext, ActivityInfo, NoMessenger, running
 from tocsin.workflows.definitions import Workflow, find, workflows
 from tocsin.workflows.errors import PermanentError
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.history import GIVEN_UP, PARENT_ENDED, REQUESTS, STOPPED, Event, Kind
 from tocsin.workflows.options import StartOptions
 from tocsin.workflows.repair import outcome_of
@@ -179,7 +180,7 @@ class Simulation:
         """Send a message of a workflow; return False if the receiver is unknown. A stand-in ignores messages."""
         try:
             if workflow_id not in self._replaced:
-                self.send(self.find(workflow_id), Event(kind=kind, at=self.now, data=values))
+                self.send(self.find(workflow_id), Event(kind=kind, at=self.now, data=from_json(values)))
         except NotFoundError:
             return False
         except ConflictError as error:
@@ -357,7 +358,7 @@ class Simulation:
         # The activity may have sent a message that has ended its workflow.
         if not request.data.get("awaited", True) or run.end or run.retry_at:
             return []
-        end = Event(kind=kind, at=self.now + took, data={"seq": request.seq, **outcome})
+        end = Event(kind=kind, at=self.now + took, data=from_json({"seq": request.seq, **outcome}))
         run.upcoming += [end] if took else []
         return [] if took else run.receive([end], self.now)
 
@@ -374,7 +375,7 @@ class Simulation:
         return ActivityContext(info, lambda details: None, self, emit=emit, child=child)
 
     def _arrive(self, run: SimulatedRun, kind: Kind, seq: int, outcome: dict[str, Any]) -> None:
-        run.upcoming.append(Event(kind=kind, at=self.now, data={"seq": seq, **outcome}))
+        run.upcoming.append(Event(kind=kind, at=self.now, data=from_json({"seq": seq, **outcome})))
         self._schedule(run)
 
     def close(self) -> None:

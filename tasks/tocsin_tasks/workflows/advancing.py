@@ -15,6 +15,7 @@ from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
 from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import OutsideError
+from tocsin.workflows.event_data import EventData
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import MAX_EVENTS, MESSAGES, Event, Kind
 from tocsin.workflows.next_attempt import TOO_LATE
@@ -128,7 +129,7 @@ class Advancer:
 
     async def _repair(self, repair: Event, inbox: Sequence[Event]) -> list[Event]:
         script, workflow = repair.data, self._workflow
-        data = {"from": script["from"], "to": str(self._attempt.key), "event": script["event"]}
+        data: EventData = {"from": script["from"], "to": str(self._attempt.key), "event": script["event"]}
         data = with_deadline(data, script["deadline"], self._attempt.claimed)
         self._draft.consumed.append(repair)
         reset = Event(kind=Kind.RESET, at=clock.now(), data=data)

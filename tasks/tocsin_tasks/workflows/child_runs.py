@@ -13,6 +13,7 @@ from tocsin.workflows.codec import Values, each
 from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.errors import PermanentError, class_name
+from tocsin.workflows.event_data import Request
 from tocsin.workflows.history import Event, Kind
 
 WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
@@ -40,7 +41,7 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
         options = ActivityOptions.model_validate(data["options"])
     else:
         options = definitions.find(definitions.activities, data["name"]).options
-    activity = {name: data[name] for name in _CALL if name in data} | {"rules": parent.rules.number}
+    activity = {name: value for name, value in data.items() if name in _CALL} | {"rules": parent.rules.number}
     # The ID of a started workflow is the name of the run's job.
     activity |= {"workflowId": parent.workflow_id} if {"/", "@"} & {*parent.workflow_id} else {}
     activity |= {"context": parent.context} if parent.context else {}
@@ -58,12 +59,12 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
     }
 
 
-def _child(data: dict[str, Any], parent: Decisions) -> dict[str, Any]:
+def _child(data: Request, parent: Decisions) -> dict[str, Any]:
     options = children.options_of(data)
     fields = options.start_fields() | {"context": parent.context | options.context}
-    call = {name: data[name] for name in _CALL if name in data}
+    call = {name: value for name, value in data.items() if name in _CALL}
     relation = {"onParentEnd": options.on_parent_end, "awaited": data["awaited"]}
-    definition = {"retryPolicy": {}, "timeoutSec": WORKFLOW_TASK_SECONDS, **relation}
+    definition: dict[str, Any] = {"retryPolicy": {}, "timeoutSec": WORKFLOW_TASK_SECONDS, **relation}
     if options.workflow_id is not None:
         link = (
             call

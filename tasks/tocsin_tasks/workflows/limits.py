@@ -9,7 +9,6 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -17,6 +16,7 @@ from tocsin import clock
 from tocsin.model.workflow_limits import has_attempts, has_timeout
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
+from tocsin.workflows.event_data import EventData
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.next_attempt import first_event, retry_time
@@ -24,19 +24,19 @@ from tocsin.workflows.next_attempt import first_event, retry_time
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
 
 
-def deadline(claimed: Claimed, begin: datetime) -> dict[str, Any]:
+def deadline(claimed: Claimed, begin: datetime) -> EventData:
     """Return the workflow's deadline as data of its first event; empty without a timeout."""
     if not has_timeout(claimed.task["workflow"]):
         return {}
     return {"deadline": (begin + timedelta(seconds=claimed.timeout)).isoformat()}
 
 
-def with_deadline(reset: dict[str, Any], previous: datetime | str | None, claimed: Claimed) -> dict[str, Any]:
+def with_deadline(reset: EventData, previous: datetime | str | None, claimed: Claimed) -> EventData:
     """Return the data of a reset with the workflow's deadline. If that has passed, the timeout begins again."""
     if previous is None:
         return reset
     at, now = datetime.fromisoformat(previous) if isinstance(previous, str) else previous, clock.now()
-    return reset | ({"deadline": at.isoformat()} if at > now else deadline(claimed, now))
+    return reset | {"deadline": at.isoformat()} if at > now else reset | deadline(claimed, now)
 
 
 def with_retry(workflow_task: WorkflowTask, claimed: Claimed, workflow: Execution) -> WorkflowTask:

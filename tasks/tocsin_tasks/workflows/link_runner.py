@@ -22,6 +22,7 @@ from tocsin.store.workflows import links
 from tocsin.store.workflows.links import IdTakenError, Link, Progress, Request
 from tocsin.store.workflows.workflow_tasks import HistoryRequest, WorkflowTask
 from tocsin.workflows.errors import describe
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.history import Event, Kind
 from tocsin.workflows.start_request import StartBody
 from tocsin_tasks.execution.outcome import Outcome, Resume, WorkflowDecided, held
@@ -61,7 +62,7 @@ def _follow(shards: ShardMap, claimed: Claimed, items: list[Event]) -> Outcome:
     check_at = _next_check(key)
     workflow_task = WorkflowTask(
         history=0,
-        events=(Event(kind=end[0], at=clock.now(), data=end[1]),) if end else (),
+        events=(Event(kind=end[0], at=clock.now(), data=from_json(end[1])),) if end else (),
         consumed=tuple(items),
         wake_at=None if end else check_at,
         previous_wake_at=check_at,

@@ -12,6 +12,7 @@ from tocsin.store.workflows.workflow_tasks import HistoryPage
 from tocsin.workflows import definitions
 from tocsin.workflows.codec import each
 from tocsin.workflows.errors import DeterminismError, describe
+from tocsin.workflows.event_data import Message
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import Event
 from tocsin_tasks.workflows.pinning import Placement
@@ -30,7 +31,7 @@ async def answer(reader: Reader, key: RunKey, workflow: Execution, queries: Sequ
     await reader.journal.answer(key, answers)
 
 
-async def _reply(reader: Reader, workflow: Execution, query: dict[str, Any]) -> dict[str, Any]:
+async def _reply(reader: Reader, workflow: Execution, query: Message) -> dict[str, Any]:
     if "refusal" in query:
         return {"error": query["refusal"]}
     try:

@@ -16,7 +16,8 @@ from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 from tocsin.workflows import repair
 from tocsin.workflows.codec import Values
 from tocsin.workflows.errors import CodecError
-from tocsin.workflows.history import MESSAGES, Event, Kind
+from tocsin.workflows.event_data import from_json
+from tocsin.workflows.history import MESSAGES, Event, Kind, without
 from tocsin.workflows.rules import rules_of_chapter
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.workflows.journal import Journal
@@ -102,7 +103,7 @@ def open_page(page: HistoryPage, values: Values) -> None:
 
 def _opened(event: Event, values: Values, *, may_wait: bool) -> Event:
     if event.kind is Kind.REPAIR:
-        return replace(event, data=repair.opened(event.data, values.open))
+        return replace(event, data=from_json(repair.opened(event.data, values.open)))
     try:
         return values.opened(event)
     except CodecError as error:
@@ -112,4 +113,4 @@ def _opened(event: Event, values: Values, *, may_wait: bool) -> Event:
         waits_for_codec = not values.has_codec and event.kind is not Kind.QUERY
         if may_wait and (waits_for_codec or clock.now() - event.at < UNREADABLE_WAIT):
             raise CodecError(refusal) from error
-        return replace(event, data=repair.without(event.data, "args", "kwargs") | {"refusal": refusal})
+        return replace(event, data=without(event.data, "args", "kwargs") | {"refusal": refusal})

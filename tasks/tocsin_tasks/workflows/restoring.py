@@ -10,6 +10,7 @@ from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows import definitions
 from tocsin.workflows.errors import DeterminismError
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.history import ENDINGS, REQUESTS, Event, Kind
 from tocsin_tasks.execution.outcome import (
@@ -189,4 +190,4 @@ def _first_event(claimed: Claimed) -> Event:
     }
     values["origin"] = task.get("origin") or claimed.start_key or str(claimed.lease.key)
     values |= {"seed": str(claimed.lease.key), **({"begun": True} if claimed.deaths else {})}
-    return Event(kind=Kind.STARTED, at=at, data=values | deadline(claimed, at))
+    return Event(kind=Kind.STARTED, at=at, data=from_json(values) | deadline(claimed, at))

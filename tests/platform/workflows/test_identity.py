@@ -8,8 +8,8 @@ from tocsin import activity, workflow
 from tocsin.ids import parse_run_id
 from tocsin.workflows.execution import Execution
 from tocsin.workflows.flow import RUN_ID, START
-from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.repair import corrected_key, without
+from tocsin.workflows.history import Event, Kind, without
+from tocsin.workflows.repair import corrected_key
 
 
 @activity

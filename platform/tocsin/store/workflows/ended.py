@@ -6,6 +6,7 @@ The workflow itself does not change. The query waits in its inbox, like a query 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import Any
 
 from sqlalchemy import Connection, text
@@ -23,7 +24,7 @@ _START_WITHIN = "10 minutes"
 _TIMEOUT_SECONDS = 60
 
 
-def ask(conn: Connection, key: RunKey, answer_id: str, query: dict[str, Any]) -> None:
+def ask(conn: Connection, key: RunKey, answer_id: str, query: Mapping[str, Any]) -> None:
     """Send a query to a workflow that has ended; this transaction must have locked its run."""
     # Not the job of the workflow's activities: a retry of the workflow adds runs to that one.
     own_job = own_run(own_run(key, 0), 0).job_id

@@ -17,6 +17,7 @@ from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.workflows import sql
 from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, TASK, WORKFLOW_ID, WORKFLOWS
 from tocsin.store.workflows.release_needs import arguments_of
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.history import Event, Kind
 
@@ -90,7 +91,7 @@ def page(
 
     events = read_in_groups(conn, workflows, lambda workflow: workflow.key, read)
     for workflow, number, kind, at, data, has_more in events:
-        workflow.events.append((number, Event(kind=Kind(kind), at=at, data=from_text(data))))
+        workflow.events.append((number, Event(kind=Kind(kind), at=at, data=from_json(from_text(data)))))
         workflow.has_more = has_more
 
     def read_tasks(group: Sequence[LiveHistory]) -> list[tuple[Any, ...]]:

@@ -8,7 +8,7 @@ query into the inbox.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -30,6 +30,7 @@ from tocsin.store.transitions.workflows import PAUSE, RESUME
 from tocsin.store.workflows import ended, lookup, sql
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows import update_ids
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import MESSAGES, Event, Kind
 
@@ -104,7 +105,7 @@ def lift_time_limit(conn: Connection) -> None:
     conn.execute(text("SET LOCAL statement_timeout = 0"))
 
 
-def send(conn: Connection, key: RunKey, kind: str, item: str, data: dict[str, Any]) -> None:
+def send(conn: Connection, key: RunKey, kind: str, item: str, data: Mapping[str, Any]) -> None:
     """Insert an item into the inbox of a workflow, and wake it. Raises ConflictError `workflow_ended`."""
     if kind in MESSAGES and conn.execute(_IS_CLOSING, key_parameters(key)).scalar():
         raise BusyError
@@ -293,7 +294,7 @@ def history(
         .limit(limit)
     )
     return [
-        (row.number, Event(kind=Kind(row.kind), at=row.at, data=from_text(row.data)))
+        (row.number, Event(kind=Kind(row.kind), at=row.at, data=from_json(from_text(row.data))))
         for row in conn.execute(statement)
     ]
 

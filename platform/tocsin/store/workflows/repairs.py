@@ -27,6 +27,7 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows import lookup, workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
 from tocsin.store.workflows.sql import repair_policy
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import (
     BY_PARENT,
@@ -38,10 +39,11 @@ from tocsin.workflows.history import (
     Event,
     Kind,
     deadline_in,
+    without,
 )
 from tocsin.workflows.identity import first_run_of
 from tocsin.workflows.messages import listed_in
-from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of, without
+from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of
 
 _NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
 _INTERRUPTED = {
@@ -163,7 +165,7 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     late = (
         [Event(kind=kind, at=ending.at, data=data) for kind, data in listed_in(ending.data)] if ending else []
     )
-    deliver(conn, key, [Event(kind=Kind.REPAIR, at=steps[-1].input.at, data=script), *late])
+    deliver(conn, key, [Event(kind=Kind.REPAIR, at=steps[-1].input.at, data=from_json(script)), *late])
     return (
         not requests.keys() <= causes.failed
         or any(call.get("hasWork") for call in calls)

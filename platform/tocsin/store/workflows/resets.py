@@ -30,6 +30,7 @@ from tocsin.store.transitions import creation, details
 from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
 from tocsin.store.workflows.task_writes import continuation_arguments
+from tocsin.workflows.event_data import EventData, from_json
 from tocsin.workflows.exact_json import from_text
 from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, Event, Kind
 from tocsin.workflows.messages import listed_in
@@ -187,8 +188,8 @@ def _repeat(conn: Connection, old: RunKey, new: RunKey, first_omitted: int) -> N
     columns = workflow_inbox.c
     unread = workflow_inbox.select().where(table_key(workflow_inbox, old), columns.kind.in_(sorted(MESSAGES)))
     for row in conn.execute(unread.order_by(columns.at, columns.item)):
-        messages.append(Event(kind=Kind(row.kind), at=row.at, data=from_text(row.data)))
+        messages.append(Event(kind=Kind(row.kind), at=row.at, data=from_json(from_text(row.data))))
     repairs.deliver(conn, new, sorted(messages, key=lambda event: event.at))
-    is_open = {"open": True} if omitted[0].kind in ENDINGS else {}
-    data = {"from": str(old), "to": str(new), "event": first_omitted, **is_open}
+    is_open: EventData = {"open": True} if omitted[0].kind in ENDINGS else {}
+    data: EventData = {"from": str(old), "to": str(new), "event": first_omitted, **is_open}
     repairs.deliver(conn, new, [Event(kind=Kind.RESET, at=database_now(conn), data=data)])

@@ -29,6 +29,7 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import END_CHANNEL, announce, notifications
 from tocsin.store.transitions import details
 from tocsin.store.workflows import sql
+from tocsin.workflows.event_data import from_json
 from tocsin.workflows.exact_json import from_text, with_text
 from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event, Kind
 
@@ -201,7 +202,7 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
         ).fetchall():
             page = pages[n - 1]
             page.first, page.has_more = page.first or number, has_more
-            page.history.append(Event(kind=Kind(kind), at=at, data=from_text(data)))
+            page.history.append(Event(kind=Kind(kind), at=at, data=from_json(from_text(data))))
     for n, kind, item, at, data, retry_policy, cause, *run in await (
         await conn.execute(days.bind(sql.INBOX), arguments)
     ).fetchall():
@@ -215,7 +216,7 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
                 fields["repeatable"] = True  # for a repair of a later run, which has only the history
             events = page.queries if kind == Kind.QUERY else page.inbox
             precedes = fields.pop("precedes", 0)
-            events.append(Event(kind=Kind(kind), at=at, data=fields, item=item, precedes=precedes))
+            events.append(Event(kind=Kind(kind), at=at, data=from_json(fields), item=item, precedes=precedes))
     return pages
 
 
