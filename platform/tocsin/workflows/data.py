@@ -4,6 +4,9 @@ The sender reads each value back as its receiver will, and compares. It stores p
 with its type, otherwise the tagged form of `round_trip`, and refuses a value for which neither does. Chapters without
 `Rules.checks_round_trip` write plain JSON with the checks of their time, because a replay compares it.
 
+The table of types in docs/guides/workflow-rules.md is final, so the forms no longer change. A value that does not
+arrive whole is refused instead. A further check applies with `Rules.records_refusals`, unless `is_accepted`.
+
 A value is encoded once, when it is received. Code always gets a new copy, so changes to the copy do not affect
 the history, and the first execution gets the same values as each replay.
 """
@@ -13,6 +16,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any
@@ -31,6 +35,8 @@ from tocsin.workflows.rules import CURRENT_RULES, chapter_rules
 from tocsin.workflows.signatures import UNRESOLVED_FIX, Signature, signature_of
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
+# True while a replay encodes a value that its history has accepted. A check that only refuses is then skipped.
+is_accepted: ContextVar[bool] = ContextVar("tocsin_value_is_accepted", default=False)
 _CONTAINERS = (list, dict, set, frozenset, tuple)
 # Errors that may depend on the time or the machine. Only the receiver reports them, since a replay must not differ.
 _UNSTABLE_ERRORS = ("value_error", "assertion_error", "path_", "date_past", "date_future", "datetime_past",
@@ -102,7 +108,8 @@ def _write(signature: Signature, name: str, value: Any, is_public: bool) -> Any:
             plain = to_json(value)
         except NotJsonError as error:
             raise _with_place(error, place) from None
-        if name in signature.unresolved and not is_public and not all(map(_is_json, objects_in(value))):
+        is_checked = name in signature.unresolved and not is_public and not is_accepted.get()
+        if is_checked and not all(map(_is_json, objects_in(value))):
             raise NotJsonError(
                 f"{place} would arrive as plain JSON, because its annotation cannot be resolved "
                 f"({signature.unresolved[name]}): {UNRESOLVED_FIX}"
@@ -152,7 +159,9 @@ def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -
 
 
 def _with_place(error: NotJsonError, place: str) -> NotJsonError:
-    return NotJsonError(f"{place}: {error}") if chapter_rules.get().names_refused_value else error
+    rules = chapter_rules.get()
+    remedy = "; convert it, or give it a pydantic serializer" if rules.records_refusals else ""
+    return NotJsonError(f"{place}: {error}{remedy}") if rules.names_refused_value else error
 
 
 def _has_zero_byte(value: Any, plain: Any) -> bool:
@@ -173,7 +182,7 @@ def _is_json(value: Any) -> bool:
 
 def _refuse_secrets(value: Any, place: str) -> None:
     """Raise NotJsonError for a `SecretStr` or a similar value, whose JSON is a row of asterisks."""
-    for part in objects_in(value):
+    for part in () if is_accepted.get() else objects_in(value):
         if isinstance(part, round_trip.SECRETS):
             raise NotJsonError(
                 f"{place} contains a {type(part).__name__}, which would arrive as asterisks: read the secret in the "

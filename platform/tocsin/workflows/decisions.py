@@ -30,6 +30,7 @@ from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
 from tocsin.workflows.errors import (
     ActivityError,
+    NotJsonError,
     OutsideError,
     PermanentError,
     ReadOnlyError,
@@ -130,7 +131,7 @@ class Decisions(ABC):
         self._stopping: dict[int, dict[int, StoppableFuture]] = defaultdict(dict)
         self._jumps: list[dict[str, Any]] = []  # of this step
         self._before_jump: tuple[float, str] | None = None
-        self._seq_before_step = self._seq
+        self._seq_before_step, self._checks = self._seq, 0
         self._is_volatile = False
         self.is_large = False  # the last input had `long`
         self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
@@ -246,16 +247,35 @@ class Decisions(ABC):
             elif self._random is not None:
                 self._random.setstate(state)
 
+    def checked(self, encode: Callable[..., T], *args: Any) -> T:
+        """Encode or check a value of the code, and record a refusal. Raises NotJsonError, PermanentError.
+
+        A replay raises the recorded refusals and no others, so a later release can refuse more, or in other words.
+        """
+        is_outside = self._read_only or self._is_in_condition or not self.loop.is_at_work
+        if is_outside or not self.rules.records_refusals:
+            return encode(*args)
+        self._checks += 1
+        note = self._record.note_after(self._input_number, self._seq + 1)
+        if note is None or note.get("check") != self._checks:
+            is_accepted = self._answers.is_replay and self.is_replaying
+            token = data.is_accepted.set(is_accepted)
+            try:
+                return encode(*args)
+            except PermanentError as refusal:
+                if is_accepted:  # the code has changed, which the comparison with the history reports
+                    raise
+                note = {"value": str(refusal), "type": type(refusal).__name__, "check": self._checks}
+            finally:
+                data.is_accepted.reset(token)
+        self.decide(Kind.NOTED, **note)
+        error = (NotJsonError if note["type"] == NotJsonError.__name__ else PermanentError)(note["value"])
+        self.loop.causes.note(error, -self._seq)
+        raise error
+
     def within_limit(self, value: T, subject: str) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
-        size = json_size(value)
-        if size > MAX_VALUE_BYTES and self.rules.limits_value_size:
-            raise PermanentError(
-                f"{subject}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. "
-                "Store the data elsewhere "
-                "and pass its key, or split it into batches."
-            )
-        return value
+        return self.checked(_within_limit, value, subject) if self.rules.limits_value_size else value
 
     def decide(self, kind: Kind, arguments: Any = None, **fields: Unpack[EventData]) -> Event:
         """Add a decision. `arguments` are those of an activity that does not record them."""
@@ -353,11 +373,12 @@ class Decisions(ABC):
         """
         seq = self._seq + 1
         fields = {"recordArgs": False, **({"afterError": True} if seq == self._seq_after_error else {})}
-        if seq in self._record.digests:
-            return self.activity(request, fields | {"digest": self._record.digests.pop(seq)})
+        digest = self._record.digests.pop(seq, None)
         try:
-            values = data.pack(request.function, args, kwargs)
-            return self.activity(request, fields | {"digest": digest_of(values), "arguments": values})
+            # Also without encoding, so that the later checks of this step keep their numbers.
+            if values := self.checked(lambda: None if digest else data.pack(request.function, args, kwargs)):
+                return self.activity(request, fields | {"digest": digest_of(values), "arguments": values})
+            return self.activity(request, fields | {"digest": digest})
         except Exception:
             self._seq_after_error = seq
             raise
@@ -664,6 +685,15 @@ class Decisions(ABC):
             self.may_decide()
             values = self._decide_note(self._note(complete) | {"of": function.__name__})
         return self._note_input(data.unpack(function, values))
+
+
+def _within_limit(value: T, subject: str) -> T:
+    if not data.is_accepted.get() and (size := json_size(value)) > MAX_VALUE_BYTES:
+        raise PermanentError(
+            f"{subject}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. "
+            "Store the data elsewhere and pass its key, or split it into batches."
+        )
+    return value
 
 
 def _has_arguments(note: EventData | None, function: Callable[..., Any]) -> bool:

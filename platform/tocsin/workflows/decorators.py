@@ -33,6 +33,7 @@ from tocsin.workflows.decisions import LOGGER_NAME
 from tocsin.workflows.definitions import (
     Activity,
     Workflow,
+    checked,
     elsewhere,
     new_activity,
     new_workflow,
@@ -102,7 +103,7 @@ class WorkflowHandle:
     ) -> Coroutine[Any, Any, None]: ...
     def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
         """Send a signal to the workflow. Raises ActivityError if it does not exist or has ended."""
-        signal = messages.pack(name, args, kwargs)
+        signal = checked(messages.pack, name, args, kwargs)
         return messaging.send(
             current("a handle"), messaging.SIGNAL, self.id, signal["name"], signal["args"], signal["kwargs"]
         )
@@ -210,7 +211,7 @@ class WorkflowApi:
 
     def emit(self, value: Any) -> None:
         """Add a value to the workflow's stream. It is stored once, with the step; a replay emits nothing."""
-        current("workflow.emit").emit(_item(value)[0])
+        current("workflow.emit").emit(checked(_item, value)[0])
 
     @overload
     def side_effect(self, function: Callable[[], Enum | None]) -> Any: ...  # a StrEnum returns as a str

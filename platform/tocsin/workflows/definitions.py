@@ -51,6 +51,7 @@ class Caller(Protocol):
     last_run_id: str
 
     def may_decide(self) -> None: ...
+    def checked(self, encode: Callable[..., R], *args: Any) -> R: ...
     def activity(self, request: Activity[..., Any], values: data.Values) -> asyncio.Future[Any]: ...
     def unrecorded_activity(
         self, request: Activity[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -77,6 +78,12 @@ def calling_workflow(name: str) -> Caller:
         ) from None
 
 
+def checked(encode: Callable[..., R], *args: Any) -> R:
+    """Encode a value; the workflow whose code runs, if any, records a refusal."""
+    workflow = caller.get(None)
+    return encode(*args) if workflow is None else workflow.checked(encode, *args)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity(Generic[P, R]):
     """Function that workflows execute durably. Call it in a workflow and await the result, of type `R`."""
@@ -94,7 +101,7 @@ class Activity(Generic[P, R]):
         if not self.options.record_args:
             current_workflow.may_decide()
             return when_awaited(lambda: current_workflow.unrecorded_activity(self, args, kwargs))
-        values = data.pack(self.function, args, kwargs)
+        values = checked(data.pack, self.function, args, kwargs)
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.activity(self, values))
 
@@ -161,7 +168,7 @@ class Workflow(Generic[P, R]):
     def child(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Start it as a workflow with its own history, and await its result. Raises errors as activities do."""
         _refuse_replaced(workflows, self)
-        values = data.pack(self.function, args, kwargs)
+        values = checked(data.pack, self.function, args, kwargs)
         current_workflow = calling_workflow(f"child workflow {self.name}")
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.child(self, values, awaited=True))
@@ -172,7 +179,7 @@ class Workflow(Generic[P, R]):
         Raises ActivityError with the reason `workflow_id_taken` if `if_running` or `if_ended` refuses the start.
         """
         _refuse_replaced(workflows, self)
-        values = data.pack(self.function, args, kwargs)
+        values = checked(data.pack, self.function, args, kwargs)
         current_workflow = calling_workflow(f"child workflow {self.name}")
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.start_child(self, values))
@@ -189,7 +196,7 @@ class Workflow(Generic[P, R]):
         _refuse_replaced(workflows, self)
         current_workflow, values = (
             calling_workflow(f"child workflow {self.name}"),
-            data.pack(self.function, args, kwargs),
+            checked(data.pack, self.function, args, kwargs),
         )
         current_workflow.child(self.with_options(on_parent_end="abandon"), values, awaited=False)
         return self.options.workflow_id or current_workflow.last_run_id

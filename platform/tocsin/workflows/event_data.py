@@ -141,11 +141,13 @@ class Dropped(Decision, total=False):
 
 
 class Noted(Decision, total=False):
-    """Outcome of a side effect."""
+    """Outcome of a side effect, or refusal of a value, whose text is the `value`."""
 
     value: Any
     error: str
     of: str  # the function whose arguments the value is
+    check: int  # number of the check in its step that has refused the value
+    type: str  # of the exception for a refusal
 
 
 class Labelled(Decision, total=False):

@@ -509,7 +509,7 @@ class Execution(Decisions):
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
             case Kind.RESET:
                 self._reset(event.data)
-        self._jumps, self._seq_before_step = event.data.get("jumps", []), self._seq
+        self._jumps, self._seq_before_step, self._checks = event.data.get("jumps", []), self._seq, 0
         if "jumps" in event.data:
             self._jump()
         if self.mailbox.is_joined or "joined" in event.data:
@@ -593,7 +593,8 @@ class Execution(Decisions):
             if self._cancelled is not None:  # before its start
                 raise asyncio.CancelledError
             args, kwargs = self._chapter_arguments(values)
-            result = data.pack_result(self.workflow.function, await self.workflow.function(*args, **kwargs))
+            result = await self.workflow.function(*args, **kwargs)
+            result = self.checked(data.pack_result, self.workflow.function, result)
             self.within_limit(result, "the result of the workflow")
         except BaseException as error:
             self._end_with(error)
@@ -644,7 +645,7 @@ class Execution(Decisions):
                 self.run_id,
                 extra={"run_id": self.run_id},
             )
-        values = data.pack(self.workflow.function, args, kwargs)
+        values = self.checked(data.pack, self.workflow.function, args, kwargs)
         self.within_limit(values, "the arguments of continue_as_new")
         self.may_decide()
         self.is_leaving = True

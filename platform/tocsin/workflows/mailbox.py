@@ -392,7 +392,9 @@ class Mailbox:
             result = function(*args, **kwargs)
             result = await result if asyncio.iscoroutine(result) else result
             result = (
-                data.pack_result(function, result) if owner.rules.checks_round_trip else data.to_json(result)
+                owner.checked(data.pack_result, function, result)
+                if owner.rules.checks_round_trip
+                else data.to_json(result)
             )
             outcome = {"result": owner.within_limit(result, f"the result of the update {update['name']}")}
         except ContinueAsNew:

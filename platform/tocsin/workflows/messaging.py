@@ -13,7 +13,7 @@ from typing import Any
 from tocsin.workflows import data, messages
 from tocsin.workflows.activity_context import current
 from tocsin.workflows.children import ChildHandle
-from tocsin.workflows.definitions import Activity, Caller, new_activity, when_awaited
+from tocsin.workflows.definitions import Activity, Caller, checked, new_activity, when_awaited
 
 _OPTIONS = {"timeout": "30s", "retry_policy": {"initial": "1s", "max": "1m"}, "max_attempts": 10}
 
@@ -45,7 +45,7 @@ _SIGNAL_CHILD = new_activity(_signal_child, "tocsin.signal_child", _OPTIONS)
 
 def send(caller: Caller, activity: Activity[..., Any], *args: Any, **fields: Any) -> Coroutine[Any, Any, Any]:
     """Request one of these activities; `fields` are added to its request."""
-    values = data.pack(activity.function, args, {}) | fields
+    values = caller.checked(data.pack, activity.function, args, {}) | fields
     caller.may_decide()
     return when_awaited(lambda: caller.activity(activity, values))
 
@@ -54,7 +54,7 @@ async def wait_for_start(caller: Caller, handle: ChildHandle[Any], seq: int) -> 
     """Connect the handle of a requested child, and wait until the child has its ID. Raises ActivityError."""
 
     def signal(name: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, None]:
-        message = messages.pack(name, args, kwargs)
+        message = checked(messages.pack, name, args, kwargs)
         return send(caller, _SIGNAL_CHILD, message["name"], message["args"], message["kwargs"], child=seq)
 
     handle._send = signal

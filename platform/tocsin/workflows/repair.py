@@ -91,7 +91,7 @@ def corrected_key(call: Call, request: Mapping[str, Any]) -> dict[str, Any]:
     return key_fields(call) | {"variants": [*call.get("variants", [before]), now]}
 
 
-def _is_regular(call: Call) -> bool:
+def _is_regular(call: Mapping[str, Any]) -> bool:
     """Return whether corrected code is expected to make this call with the same arguments."""
     return not (call.get("cleanup") or call.get("failed"))
 
@@ -236,13 +236,14 @@ class Script(Answers):
     def begin(self, step: dict[str, Any]) -> None:
         """Prepare a step, whose input is passed next."""
         self._step = step
-        self._notes: deque[EventData] = deque(step["notes"])
+        # Corrected code is checked anew, so refusals of values are left out.
+        self._notes: deque[EventData] = deque(note for note in step["notes"] if "check" not in note)
         self._timers: dict[str, deque[int]] = defaultdict(deque)
         for timer in step["timers"]:
             self._timers[timer["fireAt"]].append(timer["seq"])
         calls = [call for call in self._by_step[step["number"]] if call in self.calls]
         self._expected = {
-            entry["seq"] for entry in (*calls, *step["timers"], *step["notes"]) if _is_regular(entry)
+            entry["seq"] for entry in (*calls, *step["timers"], *self._notes) if _is_regular(entry)
         }
         self._new_requests: dict[str, list[int]] = defaultdict(list)  # their numbers by name
         self._is_cause = bool(

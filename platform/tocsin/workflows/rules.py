@@ -1,7 +1,8 @@
 """Behaviour of the engine that has changed between releases, and that a replay must reproduce.
 
 The first event of a chapter has the number of the rules by which it was written, and a replay follows those.
-A change that workflow code can observe needs a new rule with a new number.
+A change that workflow code can observe needs a new rule with a new number. The refusal of a value does not:
+the history records it (`Decisions.checked`).
 """
 
 from __future__ import annotations
@@ -60,8 +61,10 @@ class Rules:
             since_5  # only for a TypeError or ValueError; others drop the signal
         )
 
+        self.records_refusals = number >= 6  # a replay checks each value again, and needs the same refusals
 
-CURRENT_RULES = Rules(5)
+
+CURRENT_RULES = Rules(6)
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[Rules] = ContextVar("tocsin_rules", default=CURRENT_RULES)
 

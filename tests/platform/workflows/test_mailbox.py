@@ -140,7 +140,7 @@ async def large(where: str, size: int) -> Any:
 def test_value_over_the_limit_is_refused_before_any_work(where: str) -> None:
     done = run(large, where, MAX_VALUE_BYTES)
     assert f"more than the limit of {MAX_VALUE_BYTES}" in str(done.error)
-    assert [event.kind for event in done.history] == [Kind.STARTED, Kind.FAILED]
+    assert [event.kind for event in done.history] == [Kind.STARTED, Kind.NOTED, Kind.FAILED]
     assert run(large, where, MAX_VALUE_BYTES - 200).error is None
 
 
