@@ -95,6 +95,13 @@ async def wrong_argument(tag: str) -> str:
 
 
 @durable
+async def refused_argument(tag: str) -> str:
+    await do(tag, "charge")
+    country: Any = "DE" if Ledger(tag).is_fixed else [float("nan")]
+    return await ship(country)
+
+
+@durable
 async def outage(tag: str, attempts: int = 2) -> str:
     await do(tag, "charge")
     async with asyncio.timeout(3600):

@@ -26,7 +26,7 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
 
 
 @pytest.mark.ci_cases(
-    "wrong_argument-shipped-effects0", "child_under_finally-credit-effects2", "times_out-available-effects6"
+    "refused_argument-shipped-effects8", "child_under_finally-credit-effects2", "times_out-available-effects6"
 )
 @pytest.mark.slow
 @pytest.mark.parametrize(
@@ -40,6 +40,7 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
         ("mail_on_both_paths", "mail", ["credit", "debit", "mail", "mail"]),
         ("times_out", "available", ["charge"]),
         ("wrong_argument_of_child", "shipped", []),
+        ("refused_argument", "shipped", ["charge"]),
     ],
 )
 def test_single_reset_continues_after_the_cause(
