@@ -18,6 +18,7 @@ ENTRIES = "SELECT definition #>> '{task,celery,args,0}', paused FROM jobs WHERE 
 @pytest.mark.ci_cases("beatshard.DjangoScheduler")
 @pytest.mark.slow
 @pytest.mark.parametrize("scheduler", ["beatshard.Scheduler", "beatshard.DjangoScheduler"])
+@pytest.mark.long
 def test_tasks_keep_their_queues_and_the_schedule_follows_the_live_beats(platform, new_database, scheduler):
     url, is_django = str(platform.client.base_url), "Django" in scheduler
     env = {

@@ -46,6 +46,7 @@ def _dismiss_failures(console: Console) -> None:
 @pytest.mark.ci_cases("keyboard")
 @pytest.mark.slow
 @pytest.mark.parametrize("device", ["mouse", "keyboard"])
+@pytest.mark.long
 def test_four_journeys_need_few_clicks_and_no_mouse(console: Console, device: str) -> None:
     platform = console.platform
     _dismiss_failures(console)

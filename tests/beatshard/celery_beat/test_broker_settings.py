@@ -59,6 +59,7 @@ def test_redis_with_certificates_and_a_key_prefix(
             assert receive(url, tls, options) == "team.tick"
 
 
+@pytest.mark.long
 def test_rabbitmq_with_an_authority_of_the_team(
     tmp_path: Path, certificates: dict[str, str], database_url: str
 ) -> None:

@@ -52,7 +52,7 @@ def test_second_signal_kills(tmp_path: Path) -> None:
         dev.assert_gone(before)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         (worker,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]

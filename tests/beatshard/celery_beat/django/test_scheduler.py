@@ -130,6 +130,7 @@ def test_tasks_are_edited_while_beats_run_and_one_is_killed(
     assert steady.last_run_at == max(runs, key=lambda key: key.scheduled_us).scheduled_at
 
 
+@pytest.mark.long
 def test_celery_beat_takes_over_and_gives_back(processes: Site, task: Any) -> None:
     row = task("switched", every=4, args='["x"]')
     worker = processes.worker()
