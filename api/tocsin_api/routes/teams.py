@@ -83,7 +83,7 @@ def index(call: Call) -> ApiResponse:
         for field in ("failed", "stuck", "delayed")
     }
     troubled = set[str]().union(*totals.values())
-    others = {name for part in parts for name in part.names} - troubled
+    healthy_teams = {name for part in parts for name in part.names} - troubled
     items = [
         serialize(
             TeamOut,
@@ -91,7 +91,7 @@ def index(call: Call) -> ApiResponse:
             needs_attention=name in troubled,
             **{field: counts[name] for field, counts in totals.items()},
         )
-        for name in (*sorted(troubled), *sorted(others))
+        for name in (*sorted(troubled), *sorted(healthy_teams))
     ]
     is_complete = all(part.is_complete for part in parts)
     return as_json(serialize(TeamPage, items=items, complete=is_complete, **incomplete))

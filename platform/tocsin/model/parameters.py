@@ -132,7 +132,7 @@ def _is_number(text: str) -> bool:
 def _covers(form: Form, other: Form) -> bool:
     if form is None or other is None:
         return form is None
-    return all(any(_covers_alternative(own, theirs) for own in form) for theirs in other)
+    return all(any(_covers_alternative(own, alternative) for own in form) for alternative in other)
 
 
 def _covers_alternative(own: dict[str, Any], other: dict[str, Any]) -> bool:
