@@ -27,14 +27,13 @@ from celery.concurrency.solo import TaskPool
 from tocsin.config import topology
 from tocsin.config.queues import TASK_PREFIX, app_release, consumed, is_amqp, release_pool
 from tocsin.config.settings import Settings, load
-from tocsin.errors import InvalidError, ShardUnavailableError
-from tocsin.library_versions import check_library_of
+from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Tier
-from tocsin.model.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
+from tocsin.model.task_kinds import ACTIVITY, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
+from tocsin_tasks import runners
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.execution.prefetch import prefetch_count
-from tocsin_tasks.kubernetes.access import read_access
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.consumer import ExecutorStep, TocsinConsumer
 from tocsin_tasks.own_broker import OwnBrokerApp
@@ -45,7 +44,6 @@ if TYPE_CHECKING:
     from tocsin_tasks.execution.executor import Executor
     from tocsin_tasks.messages.strategy import Delivery
 
-_CANVAS = "tocsin.workflows.canvas"
 RESTORE_SECONDS = 2.0  # interval of checks for messages of dead workers
 logger = logging.getLogger(__name__)
 
@@ -104,7 +102,6 @@ class TocsinApp(OwnBrokerApp):
         """Start the thread that executes runs; `queues` are those that this worker consumes."""
         # Loaded here, because only workers need its dependencies.
         from tocsin_tasks.execution.executor import Executor
-        from tocsin_tasks.runners import slot_groups
 
         self.open_engine()
         traces.begin(self.settings, "worker")
@@ -114,20 +111,14 @@ class TocsinApp(OwnBrokerApp):
             acks=self.acks,
             counters=self.counters,
             queues=queues,
-            slot_groups=partial(slot_groups, engine=self.engine, beat=self.beat),
+            slot_groups=partial(runners.slot_groups, engine=self.engine, beat=self.beat),
         )
         self.executor.start()
 
     def open_engine(self) -> None:
         """Connect to the container engine if it is configured. Raises InvalidError when it does not respond."""
-        if "docker" in slot_counts(self.settings) and self.engine is None:
-            check_library_of("TOCSIN_DOCKER_URL", "docker")
-            from tocsin_tasks.containers.engine import Engine  # loaded here, because it needs the docker SDK
-            from tocsin_tasks.containers.janitor import owner_of
-
-            engine = Engine(self.settings.docker_url)
-            engine.open()
-            self.engine, self.worker_id = engine, owner_of(self.worker_id, engine.identity)
+        if self.engine is None:
+            self.engine, self.worker_id = runners.open_engine(self.settings, self.worker_id)
 
     def stop_executor(self, meanwhile: Callable[[], None]) -> None:
         """Drain and stop the executor; `meanwhile` is called several times per second."""
@@ -152,14 +143,9 @@ def make_app(
     """Return the app for these settings and tiers; it does not connect yet."""
     only_canvas = bool(settings.celery_app) and not settings.workflow_modules and beat is None
     if only_canvas:
-        settings = settings.model_copy(update={"workflows": _CANVAS, "release": ""})
+        settings = settings.model_copy(update={"workflows": runners.CANVAS_MODULE, "release": ""})
     kinds = [kind for kind in slot_counts(settings) if not (only_canvas and kind == ACTIVITY)]
-    if WORKFLOW in kinds:
-        _import_workflows(settings)
-    if FUNCTION in kinds:
-        _import_functions(settings)
-    if KUBERNETES in kinds:
-        read_access(settings)  # a wrong setting stops the worker before it consumes
+    runners.prepare(settings)
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
     if settings.release and ACTIVITY in kinds:
         pools = [release_pool(pool, settings.release) for pool in settings.pool_names]
@@ -177,43 +163,6 @@ def make_app(
             name=f"{TASK_PREFIX}{kind}", Strategy="tocsin_tasks.messages.strategy:strategy", acks_late=True
         )(_run)
     return app
-
-
-def _import_workflows(settings: Settings) -> None:
-    """Import the user's workflows and codec, and log the findings of the check. Raises InvalidError."""
-    from tocsin.workflows import codec, definitions, loading
-    from tocsin.workflows.checks import check, unresolved_annotations
-
-    try:
-        loading.import_modules((_CANVAS, *settings.workflow_modules))
-        codec.load(settings.workflow_codec)
-    except InvalidError as error:
-        logger.error("workflow_import_failed error=%s", error.problems[0].detail, exc_info=error.__cause__)
-        raise
-    for annotation in unresolved_annotations():
-        logger.warning("annotation_unresolved: %s", annotation)
-    for workflow in definitions.workflows.values():
-        for finding in check(workflow):
-            logger.warning(
-                "workflow_unsafe workflow=%s place=%s: %s: %s",
-                workflow.name,
-                finding.place,
-                finding.call,
-                finding.fix,
-            )
-
-
-def _import_functions(settings: Settings) -> None:
-    """Import the modules whose functions have `@job`. Raises InvalidError."""
-    from tocsin.client import declare
-    from tocsin.workflows.errors import traceback_of
-
-    try:
-        declare.import_modules(settings.function_modules)
-    except InvalidError as error:
-        logger.error("function_import_failed traceback=%s", traceback_of(error.__cause__ or error).rstrip())
-        raise
-    logger.info("functions_imported count=%d", len(declare.functions()))
 
 
 def _run(*_: object) -> None:

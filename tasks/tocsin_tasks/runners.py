@@ -1,9 +1,14 @@
-"""Runners of the kinds of tasks that this worker executes. `tocsin.model.task_kinds` has their queues and slots."""
+"""Runners of the kinds of tasks that this worker executes, and what they need before it consumes.
+
+Modules that only some workers need are imported in the functions. `tocsin.model.task_kinds` has queues and slots.
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tocsin.config.settings import Settings
+from tocsin.library_versions import check_library_of
 from tocsin.model.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
@@ -16,14 +21,46 @@ from tocsin_tasks.notices.runner import NoticeRunner
 if TYPE_CHECKING:
     from tocsin_tasks.containers.engine import Engine
 
+CANVAS_MODULE = "tocsin.workflows.canvas"  # has the workflow that every worker for workflows executes
+
+
+def prepare(settings: Settings) -> None:
+    """Import the team's code and read credentials, so that a mistake stops the worker. Raises InvalidError."""
+    kinds = slot_counts(settings)
+    if WORKFLOW in kinds:
+        from tocsin_tasks.workflows.startup import import_workflows
+
+        import_workflows((CANVAS_MODULE, *settings.workflow_modules), settings.workflow_codec)
+    if FUNCTION in kinds:
+        from tocsin_tasks.processes.functions import import_functions
+
+        import_functions(settings.function_modules)
+    if KUBERNETES in kinds:
+        from tocsin_tasks.kubernetes.access import read_access
+
+        read_access(settings)
+
+
+def open_engine(settings: Settings, worker_id: str) -> tuple[Engine | None, str]:
+    """Connect to the container engine, if there is one. Return it, and the worker's ID with the engine's identity."""
+    if "docker" not in slot_counts(settings):
+        return None, worker_id
+    check_library_of("TOCSIN_DOCKER_URL", "docker")
+    from tocsin_tasks.containers.engine import Engine
+    from tocsin_tasks.containers.janitor import owner_of
+
+    engine = Engine(settings.docker_url)
+    engine.open()
+    return engine, owner_of(worker_id, engine.identity)
+
 
 def slot_groups(
     worker: WorkerContext, engine: Engine | None, beat: BeatProcess | None
 ) -> dict[str, SlotGroup]:
     """Return the groups by kind with separate slots; all other kinds share the group of the empty kind.
 
-    A job can be edited to another kind while its run is queued, so the groups of jobs get all runners. Modules that
-    only some workers need are imported here. `beat`: see CeleryRunner.
+    A job can be edited to another kind while its run is queued, so the groups of jobs get all runners.
+    `beat`: see CeleryRunner.
     """
     settings = worker.settings
     slots = {kind: Attempts(count) for kind, count in slot_counts(settings).items()}

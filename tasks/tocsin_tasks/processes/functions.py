@@ -3,27 +3,42 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import sys
 import tempfile
+from collections.abc import Sequence
 from typing import IO, Any
 
 from tocsin.client import declare
+from tocsin.errors import InvalidError
 from tocsin.model.function_task import FunctionTask
 from tocsin.model.policy import Failure
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
 from tocsin.model.template import map_texts
 from tocsin.store.runs.output import HeadTail
+from tocsin.workflows.errors import traceback_of
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Failed, Outcome, Succeeded, failed, passed_on
 from tocsin_tasks.processes.supervision import ProcessRunner, Program, ProgramExit
 
+logger = logging.getLogger(__name__)
 _CHILD = ("-u", "-P", "-m", "tocsin.client.function_process")
 _READ_BYTES = 1 << 20
 _NOT_JSON = (
     "the function has ended, but its result is not valid JSON: remove NaN, cycles and keys such as tuples"
 )
+
+
+def import_functions(modules: Sequence[str]) -> None:
+    """Import the modules whose functions have `@job`. Raises InvalidError."""
+    try:
+        declare.import_modules(modules)
+    except InvalidError as error:
+        logger.error("function_import_failed traceback=%s", traceback_of(error.__cause__ or error).rstrip())
+        raise
+    logger.info("functions_imported count=%d", len(declare.functions()))
 
 
 class FunctionRunner(ProcessRunner):
