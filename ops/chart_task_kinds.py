@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from tocsin.config.settings import Settings
-from tocsin.model.task_kinds import TASK_KINDS
+from tocsin.model.tasks.task_kinds import TASK_KINDS
 
 
 def render() -> str:

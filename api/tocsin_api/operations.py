@@ -23,7 +23,6 @@ from tocsin_api.routes import (
     maintenance,
     queues,
     quotas,
-    releases,
     retry_preview,
     run_search,
     run_summary,
@@ -36,18 +35,22 @@ from tocsin_api.routes import (
     teams,
     waits,
     workers,
+)
+from tocsin_api.routes.workflows import (
+    releases,
+    workflow_actions,
     workflow_description,
     workflow_list,
     workflow_stream,
     workflow_timeline,
-    workflows,
 )
 
 # In this order, so that a fixed path such as `/runs/summary` comes before `/runs/{run_id}`.
 _MODULES = (
     job_search, jobs, job_dependencies,
     job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
-    callbacks, backfills, logs, secrets, dead_letters, workflows, workflow_list, workflow_timeline, delayed_tasks,
+    callbacks, backfills, logs, secrets, dead_letters, workflow_actions, workflow_list, workflow_timeline,
+    delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
     workflow_description, workflow_stream, start_now, releases, teams,
 )  # fmt: skip

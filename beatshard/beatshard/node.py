@@ -54,7 +54,7 @@ from tocsin.config.coordinator_address import parse_auth
 from tocsin.config.queues import is_amqp
 from tocsin.config.settings import Settings, parse_address
 from tocsin.library_versions import check_library_of
-from tocsin.stop_signals import on_stop_signal
+from tocsin.runtime.stop_signals import on_stop_signal
 from tocsin.store.shards import connect
 from tocsin.telemetry import endpoint, logs, traces
 from tocsin.telemetry.metrics import announce

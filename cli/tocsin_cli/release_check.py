@@ -14,13 +14,14 @@ from urllib.parse import quote
 from tocsin.errors import TocsinError
 from tocsin.model.release import BUILT_IN, changed_modules
 from tocsin.model.status import FINAL
-from tocsin.model.time_variables import VARIABLE
-from tocsin.workflows import data, definitions
+from tocsin.model.tasks.time_variables import VARIABLE
+from tocsin.workflows import definitions
 from tocsin.workflows.codec import each
 from tocsin.workflows.errors import DeterminismError, describe
-from tocsin.workflows.history import Kind
-from tocsin.workflows.parameter_forms import parameters_of
-from tocsin.workflows.sources import local_sources
+from tocsin.workflows.history.events import Kind
+from tocsin.workflows.team_code.sources import local_sources
+from tocsin.workflows.values import data
+from tocsin.workflows.values.parameter_forms import parameters_of
 from tocsin_cli.client import Client
 from tocsin_cli.failures import usage
 from tocsin_cli.terminal import Progress

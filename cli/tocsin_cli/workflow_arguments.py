@@ -68,7 +68,7 @@ def value_of(text: str) -> Any:
     the type of the function's parameter, which only
     the worker knows. Such arguments are sent as typed. This is not necessary for numbers that JSON preserves exactly.
     """
-    from tocsin.workflows.data import TYPED
+    from tocsin.workflows.values.data import TYPED
 
     fractions: list[str] = []
     try:

@@ -10,12 +10,13 @@ from itertools import pairwise
 from typing import Any
 
 from tocsin.errors import InvalidError
-from tocsin.workflows import definitions, loading
-from tocsin.workflows.checks import Unsafe, check, unresolved_annotations
+from tocsin.workflows import definitions
 from tocsin.workflows.codec import each
+from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError, OutsideError
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.team_code import loading
+from tocsin.workflows.team_code.checks import Unsafe, check, unresolved_annotations
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, usage

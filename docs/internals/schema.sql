@@ -163,7 +163,7 @@ CREATE TABLE runs (
     kept_time timestamptz,
     release text,  -- whose workers get this workflow or activity; NULL: any worker of its pool
     is_pinned boolean,  -- a worker of that release has accepted the workflow; NULL: no
-    start_key text,  -- hash of the request that has started this workflow; see `workflows/identity`
+    start_key text,  -- hash of the request that has started this workflow; see `workflows/engine/identity`
     suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
     task_patches json,  -- which each attempt applies to the task of the job
     deferred_ms smallint,  -- from the end of the call to `finished_at`, if the worker was busy
@@ -631,7 +631,7 @@ CREATE TABLE releases (
     name text NOT NULL,
     pools text[] NOT NULL,
     functions text[] NOT NULL,  -- of its workflows
-    sources text[] NOT NULL,  -- see `workflows/sources`
+    sources text[] NOT NULL,  -- see `workflows/team_code/sources`
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     activated_at timestamptz,  -- when it was last made current
     seen_at timestamptz NOT NULL DEFAULT clock_timestamp(),

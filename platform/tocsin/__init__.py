@@ -2,6 +2,9 @@
 
 `from tocsin import activity, workflow` provides the decorators for workflows: docs/guides/workflows.md. `Client`,
 `AsyncClient` and `job` are the Python API: docs/guides/python.md.
+
+Applications import `client`, `workflows` and `testing`, which build on `model` and `schedules`; together they are the
+package tocsin-client. The other folders are parts of the server.
 """
 
 import os

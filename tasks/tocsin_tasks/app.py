@@ -30,7 +30,7 @@ from tocsin.config.settings import Settings, load
 from tocsin.errors import InvalidError, ShardUnavailableError
 from tocsin.library_versions import check_library_of
 from tocsin.model.status import Tier
-from tocsin.model.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
+from tocsin.model.tasks.task_kinds import ACTIVITY, FUNCTION, KUBERNETES, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.execution.prefetch import prefetch_count
@@ -181,8 +181,9 @@ def make_app(
 
 def _import_workflows(settings: Settings) -> None:
     """Import the user's workflows and codec, and log the findings of the check. Raises InvalidError."""
-    from tocsin.workflows import codec, definitions, loading
-    from tocsin.workflows.checks import check, unresolved_annotations
+    from tocsin.workflows import codec, definitions
+    from tocsin.workflows.team_code import loading
+    from tocsin.workflows.team_code.checks import check, unresolved_annotations
 
     try:
         loading.import_modules((_CANVAS, *settings.workflow_modules))

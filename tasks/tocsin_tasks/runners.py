@@ -1,10 +1,10 @@
-"""Runners of the kinds of tasks that this worker executes. `tocsin.model.task_kinds` has their queues and slots."""
+"""Runners of the kinds of tasks that this worker executes. `model/tasks/task_kinds` has their queues and slots."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tocsin.model.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
+from tocsin.model.tasks.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext

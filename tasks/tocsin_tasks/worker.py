@@ -22,7 +22,7 @@ from prometheus_client import REGISTRY
 from tocsin.config.settings import Settings, parse_address
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
-from tocsin.stop_signals import on_stop_signal
+from tocsin.runtime.stop_signals import on_stop_signal
 from tocsin.telemetry import endpoint, logs
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, UnusedPool, make_app

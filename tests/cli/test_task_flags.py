@@ -10,7 +10,7 @@ from tests.cli.api_stub import ApiStub
 from tests.cli.conftest import Cli
 from tests.cli.samples import JOB_ID, job
 from tocsin.model.merge import merge_job
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin_cli.task_flags import KINDS
 from tocsin_cli.views.jobs import document_of
 

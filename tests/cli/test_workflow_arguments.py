@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tocsin.workflows import data
+from tocsin.workflows.values import data
 from tocsin_cli.workflow_arguments import value_of
 
 

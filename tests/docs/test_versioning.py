@@ -11,7 +11,7 @@ import pytest
 from tests.support.paths import ROOT
 from tocsin import activity, workflow
 from tocsin.workflows.errors import DeterminismError
-from tocsin.workflows.history import INPUTS
+from tocsin.workflows.history.events import INPUTS
 from tocsin.workflows.testing import replay, run
 
 SECTION = (ROOT / "docs/guides/versioning.md").read_text().partition("## Patches")[2].partition("\n## ")[0]

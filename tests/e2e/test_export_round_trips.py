@@ -13,7 +13,7 @@ import yaml
 from tests.support.platform import Platform
 from tocsin.client import Client
 from tocsin.model.problems import parse_job
-from tocsin.model.task import Task
+from tocsin.model.tasks.task import Task
 from tocsin_api.console import job_documents
 from tocsin_cli import main
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from tests.guards.sources import all_modules, shown
-from tocsin.workflows.event_data import EventData
+from tocsin.workflows.history.event_data import EventData
 
 _OPTIONAL_READ = re.compile(r'\.data\.(?:get|pop)\("(\w+)"|"(\w+)" (?:not )?in [\w.\[\]-]+\.data\b')
 

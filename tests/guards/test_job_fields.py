@@ -26,9 +26,9 @@ from tocsin.model.merge import FREE_FIELDS, merge, merge_job
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.problems import parse_job
 from tocsin.model.status import Reason
-from tocsin.model.task import KINDS, Task
+from tocsin.model.tasks.task import KINDS, Task
+from tocsin.model.tasks.time_variables import fill_task
 from tocsin.model.template import map_texts
-from tocsin.model.time_variables import fill_task
 from tocsin.model.workflow_limits import has_attempts
 from tocsin_cli.files.defaults import with_defaults
 from tocsin_tasks.celery_tasks.runner import CeleryRunner

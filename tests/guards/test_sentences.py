@@ -6,7 +6,7 @@ import ast
 import re
 
 from tests.guards.sources import PACKAGES, all_modules, nodes_of, shown
-from tocsin.model.celery_task import MISSED_IN_OUTAGE, NOT_SENT
+from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE, NOT_SENT
 from tocsin.store.transitions import previous_release
 
 _SENTENCE = re.compile(r"[A-Za-z]+ [A-Za-z]")

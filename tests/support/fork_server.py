@@ -135,7 +135,7 @@ def run(request: Request) -> None:
     if environment.get("PYTHONUNBUFFERED") and isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     sys.path[:0] = [directory, *filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))]
-    reload(sys.modules["tocsin.crash_points"])
+    reload(sys.modules["tocsin.runtime.crash_points"])
     sys.argv = [module, *arguments]
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 

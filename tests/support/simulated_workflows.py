@@ -14,7 +14,7 @@ from tocsin.model.status import Reason
 from tocsin.store.attempts import leases, results
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
 
 HOUR = timedelta(hours=1)
 OF_RUN = "job_id = %s AND scheduled_at = %s"

@@ -21,9 +21,9 @@ from msgspec import structs
 
 from tests.support.attempt import attempt, begun
 from tocsin.config.settings import Settings
-from tocsin.model.image import parse_image
 from tocsin.model.problems import parse_job
 from tocsin.model.secret_reference import secret_names
+from tocsin.model.tasks.image import parse_image
 from tocsin.store.secrets.reading import NO_SECRETS
 from tocsin_tasks.containers.images import _login
 from tocsin_tasks.containers.spec import environment_of

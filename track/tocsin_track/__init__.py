@@ -348,7 +348,7 @@ def _failure(error: str, *, retry: bool) -> dict[str, Any]:
 
 
 def _output(value: Any, *, is_pickled: bool = False) -> dict[str, Any]:
-    """Return the fields of a report for a value, in the form of `tocsin.workflows.celery_values`."""
+    """Return the fields of a report for a value, in the form of `tocsin.workflows.celery_canvas.celery_values`."""
     serializer: Any = import_module("kombu.utils.json")
     text = serializer.dumps(value)
     if is_pickled and serializer.loads(text) != value:

@@ -2,7 +2,7 @@
 
 Celery builds, routes and serializes each message as usual, with the app's signal handlers and in the caller's
 context. While a recording is on, the messages are kept instead of published. So are the parts of chords, which the
-workflow counts in place of the result backend. `tocsin.workflows.canvas_execution` reads the document of a recording.
+workflow counts in place of the result backend. `celery_canvas/canvas_execution` reads a recording.
 
 Needs Celery and the standard library only. `tocsin_tasks.celery_tasks.recording` is a link to this file.
 

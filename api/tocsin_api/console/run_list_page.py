@@ -12,7 +12,7 @@ from starlette.responses import Response
 from tocsin.ids import parse_run_id
 from tocsin.model.cause import cause_title
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin_api.console import batch_actions, charts, formats
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
 from tocsin_api.console.page import Page, Routes

@@ -9,7 +9,7 @@ from typing import Any
 
 from tocsin.json_losses import losses_in
 from tocsin.workflows.codec import SEALED
-from tocsin.workflows.data import display_json
+from tocsin.workflows.values.data import display_json
 from tocsin_api.console.api_client import RefusedError
 
 MAX_CHARS = 10_000

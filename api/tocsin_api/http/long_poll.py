@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import NamedTuple
 
-from tocsin.cancellation import cancel_tasks
 from tocsin.clock import monotonic
+from tocsin.runtime.cancellation import cancel_tasks
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.listener import Listener
 from tocsin.store.shards.wakeups import END_CHANNEL

@@ -30,7 +30,7 @@ from tocsin import json_body
 from tocsin.clock import now
 from tocsin.errors import InvalidError, Problem, ScheduleError
 from tocsin.model.problems import parse
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin.schedules.corrections import Correctable
 from tocsin.schedules.local import YEARS
 from tocsin.schedules.typed_times import TypedTime, bounds_of, parse_time

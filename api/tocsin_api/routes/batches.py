@@ -32,8 +32,9 @@ from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation, idempotency_k
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, problem, serialize
 from tocsin_api.routes import jobs as job_routes
 from tocsin_api.routes import runs as run_routes
-from tocsin_api.routes import stopped_jobs, workflow_list
-from tocsin_api.routes import workflows as workflow_routes
+from tocsin_api.routes import stopped_jobs
+from tocsin_api.routes.workflows import workflow_actions as workflow_routes
+from tocsin_api.routes.workflows import workflow_list
 
 MAX_BATCH_ITEMS = 1000  # items per request
 _Handler = Callable[[Call], ApiResponse]

@@ -20,7 +20,7 @@ from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Overlap, Reason, RunOrigin, RunStatus
-from tocsin.model.task_kinds import worker_command
+from tocsin.model.tasks.task_kinds import worker_command
 from tocsin.model.upstream import Absence, UpstreamState
 from tocsin.store.cluster import maintenance_mode
 from tocsin.store.concurrency.permits import home_of

@@ -10,7 +10,7 @@ from pydantic import Field
 
 from tocsin.model.responses import Out
 from tocsin.model.status import RunStatus
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin.store.jobs import Job, listing, search
 from tocsin.store.jobs.past_runs import latest_runs
 from tocsin.store.jobs.search import Order, Search, State

@@ -12,7 +12,7 @@ from tocsin.errors import Problem, ScheduleError
 from tocsin.model.backfill import again_command
 from tocsin.model.problems import parse_job
 from tocsin.model.status import RunOrigin, RunStatus
-from tocsin.model.time_variables import VARIABLE
+from tocsin.model.tasks.time_variables import VARIABLE
 from tocsin.schedules.local import first_moment, resolve_wall
 from tocsin.schedules.typed_times import TypedTime, absolute
 from tocsin.schedules.values import instant_text

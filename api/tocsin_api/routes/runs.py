@@ -22,7 +22,7 @@ from tocsin.model.merge import merge_job
 from tocsin.model.problems import parse_job
 from tocsin.model.responses import AttemptOut, DelayOut, Out, OutputOut, RunOut, WorkflowPartOut
 from tocsin.model.status import Reason, RunOrigin, RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store import jobs
 from tocsin.store.backfills import single_time
 from tocsin.store.dependencies import states

@@ -20,9 +20,9 @@ from beatshard.celery_beat.django_rows import Row, RowTimes
 from beatshard.celery_beat.entries import SENDING, SOURCE, UNSTORABLE, cron_of
 from tocsin import schedules
 from tocsin.errors import InvalidError, ScheduleError, TocsinError
-from tocsin.model.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
+from tocsin.model.tasks.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME
 from tocsin.schedules.keys import MAX_EVERY, MIN_EVERY
 
 _MICROSECOND = timedelta(microseconds=1)

@@ -15,7 +15,7 @@ from sqlalchemy import Connection, text
 from beatshard.celery_beat.entries import SOURCE
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of
-from tocsin.model.celery_task import NOT_SENT, ROW_JOB
+from tocsin.model.tasks.celery_task import NOT_SENT, ROW_JOB
 from tocsin.store.jobs.past_runs import newest_runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.day_ranges import Days, scan

@@ -42,8 +42,8 @@ from tocsin.clock import monotonic
 from tocsin.config.shard_map import ShardMap
 from tocsin.errors import ConflictError
 from tocsin.ids import partition_of_name
-from tocsin.model.celery_task import ROW_JOB, job_of_entry
 from tocsin.model.job import JobDocument
+from tocsin.model.tasks.celery_task import ROW_JOB, job_of_entry
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import Job, JobRef

@@ -25,9 +25,9 @@ from kombu.entity import Exchange, Queue
 
 from tocsin import clock
 from tocsin.errors import InvalidError, TocsinError
-from tocsin.model.celery_task import SENDING_OPTIONS, job_of_entry
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
+from tocsin.model.tasks.celery_task import SENDING_OPTIONS, job_of_entry
 
 SOURCE = "beat"
 _FIELDS = (

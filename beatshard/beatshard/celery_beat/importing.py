@@ -22,9 +22,9 @@ from beatshard.celery_beat.redbeat import StoreError
 from beatshard.celery_beat.scheduler import zone_of
 from tocsin import clock, schedules
 from tocsin.errors import InvalidError
-from tocsin.model.celery_task import SENDING_OPTIONS, job_of_entry
 from tocsin.model.imported_entry import ImportedEntry, Result
 from tocsin.model.problems import parse_job
+from tocsin.model.tasks.celery_task import SENDING_OPTIONS, job_of_entry
 
 _TIMEOUT = 10.0  # seconds for Redis
 _HELD = frozenset({*SENDING_OPTIONS, "expires", "headers"})

@@ -29,8 +29,8 @@ from beatshard.celery_beat.sent_tasks import SentTasks
 from tocsin import clock
 from tocsin.clock import monotonic
 from tocsin.errors import TocsinError
-from tocsin.model.celery_task import job_of_entry
-from tocsin.stop_signals import stop_signal_deferred
+from tocsin.model.tasks.celery_task import job_of_entry
+from tocsin.runtime.stop_signals import stop_signal_deferred
 
 log = logging.getLogger(__name__)
 _POLL = 0.5  # seconds between two tries to acquire the lease, and between two checks of it

@@ -36,7 +36,7 @@ from tocsin.clock import monotonic
 from tocsin.config.settings import Settings, load
 from tocsin.config.variables import read_variable
 from tocsin.errors import InvalidError, TocsinError
-from tocsin.green_threads import refuse_green_threads
+from tocsin.runtime.green_threads import refuse_green_threads
 from tocsin.store.schema import revisions
 from tocsin.store.shards import engine_for, first_shard
 from tocsin.store.shards.faults import remedy

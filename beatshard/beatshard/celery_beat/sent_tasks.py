@@ -18,9 +18,9 @@ from beatshard.celery_beat import entries
 from beatshard.celery_beat.synchronize import existing_jobs, put, remove
 from tocsin.config.shard_map import ShardMap
 from tocsin.ids import partition_of
-from tocsin.model.celery_task import ROW_JOB, job_of_entry
 from tocsin.model.problems import parse_job
 from tocsin.model.status import Reason, RunOrigin, RunStatus
+from tocsin.model.tasks.celery_task import ROW_JOB, job_of_entry
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.past_runs import newest_runs
 from tocsin.store.schema import days

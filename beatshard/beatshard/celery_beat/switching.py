@@ -16,7 +16,7 @@ from beatshard.celery_beat.redbeat import StoreError
 from beatshard.celery_beat.scheduler import settings_of, zone_of
 from tocsin import clock
 from tocsin.errors import TocsinError
-from tocsin.green_threads import refuse_green_threads
+from tocsin.runtime.green_threads import refuse_green_threads
 
 _HOOKS = {
     "track": "_tocsin_tracker",

@@ -22,9 +22,9 @@ from beatshard.celery_beat.entries import SOURCE
 from tocsin.config.shard_map import ShardMap
 from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
-from tocsin.model.celery_task import ROW_JOB
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
+from tocsin.model.tasks.celery_task import ROW_JOB
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import Job, JobRef, listing

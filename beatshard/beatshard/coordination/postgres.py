@@ -26,9 +26,9 @@ import psycopg
 
 from beatshard.coordination.coordinator import CoordinationError, new_identity, plan_ownership
 from beatshard.coordination.held_partitions import FENCE, HeldPartitions, View
-from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.ids import PARTITIONS
+from tocsin.runtime import crash_points
 from tocsin.store.shards.connections import transaction
 
 _TICKS_PER_LEASE = 4

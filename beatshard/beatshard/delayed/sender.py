@@ -17,10 +17,10 @@ from beatshard.delayed.service import DelayedTaskService
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Publisher
 from beatshard.services.periodic_service import MIN_INTERVAL
-from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config.queues import REVOKED
 from tocsin.model.delayed_task import DelayedStatus
+from tocsin.runtime import crash_points
 from tocsin.store.delayed import releasing
 from tocsin.store.delayed.releasing import Delivery, DueTask
 from tocsin.store.shards import Shard

@@ -19,9 +19,9 @@ from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import in_turn
 from beatshard.services.backoff import Backoff
 from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
-from tocsin import crash_points
 from tocsin.config import topology
 from tocsin.config.queues import is_amqp
+from tocsin.runtime import crash_points
 from tocsin.store.shards import Shard
 from tocsin.telemetry.liveness import unlimited_wait
 

@@ -28,10 +28,10 @@ from beatshard.firing.ownership import Ownership
 from beatshard.firing.scan_cursor import ScanCursor
 from beatshard.publishing.publish_queue import PublishQueue
 from beatshard.publishing.publisher import Publisher
-from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, format_job_id
+from tocsin.runtime import crash_points
 from tocsin.store.attempts import reaping
 from tocsin.store.shards import Shard, connect, partition_locations, snapshots
 from tocsin.store.shards.connections import CUSTOM_PLANS

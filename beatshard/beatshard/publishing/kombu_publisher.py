@@ -16,9 +16,9 @@ from kombu.messaging import Producer
 
 from beatshard.publishing.encoding import body, headers, queue_of, reply_to
 from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
-from tocsin import crash_points
 from tocsin.config import topology
 from tocsin.config.settings import Settings
+from tocsin.runtime import crash_points
 from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.telemetry.liveness import note_progress
 

@@ -14,9 +14,9 @@ from datetime import datetime
 from psycopg import Connection
 
 from beatshard.publishing.publisher import Batch, Publisher, Tracker, marks_of
-from tocsin import crash_points
 from tocsin.clock import now, wall
 from tocsin.model.status import Tier
+from tocsin.runtime import crash_points
 from tocsin.store.triggers import partitions
 from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.telemetry import traces

@@ -30,7 +30,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from tocsin.clock import monotonic
-from tocsin.model.task_kinds import OWN_QUEUES
+from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.telemetry.liveness import WatchedThread, note_progress
 

@@ -31,11 +31,11 @@ from kombu.connection import Connection
 
 from beatshard.publishing.encoding import frames, queue_of
 from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
-from tocsin import crash_points
 from tocsin.clock import monotonic
 from tocsin.config import topology
 from tocsin.config.queues import QUEUES
 from tocsin.config.settings import Settings
+from tocsin.runtime import crash_points
 from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.telemetry.liveness import unlimited_wait
 

@@ -18,10 +18,10 @@ from psycopg import Connection
 
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
-from tocsin import crash_points
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
+from tocsin.runtime import crash_points
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, events, records, recoveries
 from tocsin.store.notifications.channels import Channel, Delivery

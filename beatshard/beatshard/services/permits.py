@@ -22,10 +22,10 @@ from psycopg import Connection
 
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import PeriodicService
-from tocsin import crash_points
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
 from tocsin.model.policy import WaitingRun
+from tocsin.runtime import crash_points
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.permits import Permit
 from tocsin.store.shards import Shard

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin_cli import batch_actions
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.commands.job_edit import create, edit, warn_about_beat

@@ -103,7 +103,7 @@ def move_range(
 
 
 def _move(shards: ShardMap, plan: Plan, partitions: str, output: Format | None) -> None:
-    from tocsin import crash_points
+    from tocsin.runtime import crash_points
     from tocsin.store.moves.move import move
 
     with _move_failures():

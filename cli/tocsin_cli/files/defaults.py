@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from tocsin.model.celery_task import TASK_NAME
 from tocsin.model.job import EXTRAS
 from tocsin.model.merge import field_of, kinds_of, long_forms, overlay
+from tocsin.model.tasks.celery_task import TASK_NAME
 from tocsin.model.workflow_limits import implied_limits, lists_limits, with_limits
 from tocsin.schedules.keys import as_mapping
 

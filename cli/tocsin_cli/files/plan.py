@@ -24,7 +24,7 @@ from tocsin.model.job import EXTRAS
 from tocsin.model.merge import is_same, merge
 from tocsin.model.policy import past_start
 from tocsin.model.workflow_limits import with_limits
-from tocsin.workflows.exact_json import body_of
+from tocsin.workflows.values.exact_json import body_of
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
 from tocsin_cli.files.jobfile import JobFile

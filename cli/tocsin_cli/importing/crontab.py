@@ -10,11 +10,11 @@ from pathlib import PurePath
 from typing import Any
 
 from tocsin.errors import InvalidError
-from tocsin.model.command_task import USER_PATTERN
-from tocsin.model.environment import RESERVED, VARIABLE
 from tocsin.model.imported_entry import ImportedEntry, Result
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
+from tocsin.model.tasks.command_task import USER_PATTERN
+from tocsin.model.tasks.environment import RESERVED, VARIABLE
 from tocsin_cli.importing.conversion import MAX_TIMEOUT, EntryError, Options, converted, jitter_of, refused
 from tocsin_cli.importing.expressions import rewrite
 from tocsin_cli.importing.programs import program_of

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from tocsin import clock
 from tocsin.errors import ScheduleError
-from tocsin.model.command_task import USER_PATTERN
 from tocsin.model.imported_entry import ImportedEntry
 from tocsin.model.job import DEFAULT_POOL, POOL_PATTERN
+from tocsin.model.tasks.command_task import USER_PATTERN
 from tocsin.schedules.typed_times import bounds_of, parse_time
 from tocsin.schedules.values import instant_text
 from tocsin.schedules.zones import zone_named

@@ -51,7 +51,7 @@ def task_text(task: Item) -> str:
     """Return a task as YAML, without the fields that have their default values."""
     from pydantic import ValidationError
 
-    from tocsin.model.task import Task
+    from tocsin.model.tasks.task import Task
 
     try:
         task = Task.model_validate(task).model_dump(mode="json", exclude_defaults=True)

@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 
-from tocsin.model.task_kinds import kinds_that
+from tocsin.model.tasks.task_kinds import kinds_that
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.details import Details, value_text
 from tocsin_cli.views.emit import Columns, Item, table_of

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tocsin.model.status import FINAL
-from tocsin.workflows.history import INPUTS
+from tocsin.workflows.history.events import INPUTS
 from tocsin_cli.views.emit import Cells, Columns, Item, Table, table_of
 from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock, parse_instant, span

@@ -107,7 +107,7 @@ def _traceback(traceback: str | Item | None) -> str | None:
 
 
 def _input(workflow: Item) -> str:
-    from tocsin.workflows.data import display_json
+    from tocsin.workflows.values.data import display_json
 
     lines = [display_json(value) for value in workflow["args"]]
     lines += [f"{name}={display_json(value)}" for name, value in workflow["kwargs"].items()]

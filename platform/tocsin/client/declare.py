@@ -160,7 +160,7 @@ def functions() -> dict[str, Callable[..., Any]]:
 
 def import_modules(names: Iterable[str]) -> None:
     """Import modules with `@job`, also from the working directory. Raises InvalidError."""
-    from tocsin.workflows import loading
+    from tocsin.workflows.team_code import loading
 
     if os.getcwd() not in sys.path:
         sys.path.append(os.getcwd())

@@ -166,7 +166,7 @@ async def _require_row_async(rows: Awaitable[Any]) -> None:
 def _job_of(body: Mapping[str, Any]) -> JobDocument:
     """Return the job of a start. Raises ValueError if the API would refuse it after the application's commit."""
     from tocsin.model.problems import parse
-    from tocsin.workflows.start_request import StartBody, job_of
+    from tocsin.workflows.requests.start_request import StartBody, job_of
 
     encoded = wire.encode(body)
     if len(encoded) > (limit := int(read_variable("TOCSIN_BODY_LIMIT") or json_body.DEFAULT_LIMIT)):

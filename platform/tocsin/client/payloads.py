@@ -16,8 +16,8 @@ from tocsin.client.errors import ClientError, RefusedError
 from tocsin.client.start_options import Message as Message
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
-from tocsin.workflows import celery_values
-from tocsin.workflows.start_advice import unused_id_rules
+from tocsin.workflows.celery_canvas import celery_values
+from tocsin.workflows.requests.start_advice import unused_id_rules
 
 if TYPE_CHECKING:
     from tocsin.model.responses import RunOut
@@ -66,7 +66,7 @@ def _load(name: str) -> Values:
 def sealed(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     """Return arguments in the form that is sent. Raises NotJsonError, a ValueError."""
     from tocsin.workflows.codec import each
-    from tocsin.workflows.data import pack_untyped
+    from tocsin.workflows.values.data import pack_untyped
 
     return each(pack_untyped(args, kwargs), codec().seal)
 
@@ -182,7 +182,7 @@ def start_body(
             fields[kind] = _first_message(fields[kind])
     if isinstance(workflow, str):
         return {"workflow": workflow, **sealed(args, kwargs), **fields}
-    from tocsin.workflows.data import pack
+    from tocsin.workflows.values.data import pack
 
     values = pack(workflow.function, args, kwargs)
     return {"workflow": workflow.name, **sealed(values["args"], values["kwargs"]), **fields}
@@ -203,7 +203,7 @@ def _with_trace(context: dict[str, str]) -> dict[str, str]:
         return context
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    from tocsin.model.workflow_task import MAX_CONTEXT_ENTRIES, MAX_CONTEXT_VALUE
+    from tocsin.model.tasks.workflow_task import MAX_CONTEXT_ENTRIES, MAX_CONTEXT_VALUE
 
     trace: dict[str, str] = {}
     TraceContextTextMapPropagator().inject(trace)
@@ -331,7 +331,7 @@ def sealed_patch(patch: Mapping[str, Any], stored: Mapping[str, Any]) -> Mapping
 
 def _with_sealed_workflow(job: Mapping[str, Any], workflow: dict[str, Any]) -> Mapping[str, Any]:
     """Return the job with these encrypted arguments, except for those that are only a template variable."""
-    from tocsin.model.time_variables import VARIABLE
+    from tocsin.model.tasks.time_variables import VARIABLE
 
     def choose(plain: Any, encrypted: Any) -> Any:
         if isinstance(plain, str) and VARIABLE.fullmatch(plain):
@@ -405,6 +405,6 @@ def result_of(workflow: Workflow[..., Any] | None, text: str | None) -> Any:
     value = decrypted(json.loads(text or "null"))
     if workflow is None:
         return value
-    from tocsin.workflows.data import result_of
+    from tocsin.workflows.values.data import result_of
 
     return result_of(workflow.function, value)

@@ -25,7 +25,7 @@ from functools import lru_cache
 
 from tocsin.model.job import DEFAULT_POOL, POOL_PATTERN
 from tocsin.model.status import Tier
-from tocsin.model.task_kinds import APP_PREFIX, OWN_QUEUES
+from tocsin.model.tasks.task_kinds import APP_PREFIX, OWN_QUEUES
 
 # The queue of each tier for the default pool, not spread; the default exchange routes by the queue's name.
 QUEUES: dict[Tier, str] = {tier: f"tocsin.{tier.value}" for tier in Tier}

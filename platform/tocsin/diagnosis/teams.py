@@ -9,7 +9,7 @@ from tocsin.config.queues import own_kind, release_of
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.served_teams import ServedTeams
-from tocsin.model.task_kinds import FUNCTION, WORKFLOW
+from tocsin.model.tasks.task_kinds import FUNCTION, WORKFLOW
 from tocsin.store.runs import backlog
 
 _MAX_NAMED = 5  # workers

@@ -16,7 +16,6 @@ from typing import Literal
 from tocsin import schedules
 from tocsin.model.account import LATE, Execution, WaitCause
 from tocsin.model.backfill import again_command
-from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.status import (
     FINAL,
     POSTPONED,
@@ -27,6 +26,7 @@ from tocsin.model.status import (
     RunOrigin,
     RunStatus,
 )
+from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.time_facts import Facts, GapFacts, RunFacts, wall
 from tocsin.schedules.local import resolve_wall
 from tocsin.schedules.values import duration_text

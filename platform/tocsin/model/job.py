@@ -31,7 +31,7 @@ from tocsin.model.notice import Notify
 from tocsin.model.retry_condition import Condition
 from tocsin.model.schedule_schema import SCHEDULE_SCHEMA
 from tocsin.model.status import SERVER_FIELDS, CatchUp, Overlap, Tier
-from tocsin.model.task import Task
+from tocsin.model.tasks.task import Task
 from tocsin.model.template import upstream_names, uses_previous_time
 from tocsin.model.workflow_id import fix_for
 from tocsin.model.workflow_limits import canonical, implied_limits, lists_limits, with_limits

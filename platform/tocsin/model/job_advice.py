@@ -14,10 +14,10 @@ from tocsin.errors import Problem
 from tocsin.model.job import CatchUpPolicy, Concurrency, RetryPolicy
 from tocsin.model.notice import EVENTS
 from tocsin.model.secret_reference import references, texts_with_braces
-from tocsin.model.task import HttpTask
-from tocsin.model.task_kinds import TASK_KINDS, kinds_that
+from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.task_kinds import TASK_KINDS, kinds_that
+from tocsin.model.tasks.time_variables import ANY_NAME, FIELDS, VARIABLE
 from tocsin.model.template import NAMES, variables
-from tocsin.model.time_variables import ANY_NAME, FIELDS, VARIABLE
 from tocsin.model.workflow_limits import DEFAULTS, has_attempts, unused_values
 
 CODES = ("no_effect", "not_replaced", "drops_runs")

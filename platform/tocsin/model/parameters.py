@@ -8,7 +8,7 @@ A *form* describes the values at one position. It is None for any value, or else
     {"type": "object", "fields": {key: form}, "required": [[keys of one field], …], "rest": form}
 
 An object without `rest` loses the keys that are not among its fields. The alternative of a subclass has
-`"isSubclass": true`, and takes only tagged values. `tocsin.workflows.parameter_forms` creates the forms.
+`"isSubclass": true`, and takes only tagged values. `tocsin.workflows.values.parameter_forms` creates the forms.
 
 Weakness: a form has neither constraints nor validators, which only the release's own workers apply.
 """
@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 Form = list[dict[str, Any]] | None
-CLASS, VALUE = "tocsin/class", "tocsin/value"  # see `workflows/round_trip`
+CLASS, VALUE = "tocsin/class", "tocsin/value"  # see `workflows/values/round_trip`
 TYPED = "tocsin/typed"  # the only key of an object that holds a text typed on a command line
 SEALED = "tocsin/sealed"  # the only key of an object that holds an encoded value
 _MAX_KEY_CHARS = 80

@@ -20,7 +20,7 @@ from tocsin.model.duration import Whole
 from tocsin.model.job import CatchUpPolicy, RetryPolicy
 from tocsin.model.retry_condition import exactness
 from tocsin.model.status import CatchUp, GapReason, Overlap, Reason
-from tocsin.model.task_kinds import TASK_KINDS
+from tocsin.model.tasks.task_kinds import TASK_KINDS
 from tocsin.schedules.exclusions import local_day
 from tocsin.schedules.local import YEARS, first_moment
 

@@ -22,7 +22,7 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.model.duration import Document
 from tocsin.model.job import NAME_PATTERN, JobDocument
 from tocsin.model.status import SERVER_FIELDS
-from tocsin.model.task import KINDS, Task
+from tocsin.model.tasks.task import KINDS, Task
 from tocsin.model.validation_messages import FIXES, detail, json_instead
 from tocsin.schedules.keys import KEYS as SCHEDULE_KEYS
 from tocsin.schedules.values import duration_text

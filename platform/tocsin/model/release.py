@@ -42,7 +42,7 @@ class Release:
     created_at: datetime
     activated_at: datetime | None
     workers: int  # in service
-    sources: frozenset[str] = frozenset()  # see `workflows/sources`
+    sources: frozenset[str] = frozenset()  # see `workflows/team_code/sources`
     teams: ServedTeams = field(default_factory=ServedTeams)
     parameters: Mapping[str, Parameters] = field(default_factory=dict)  # workers of 0.4.0 register none
 

@@ -34,11 +34,11 @@ from pydantic import Field
 
 from tocsin import yaml_strict
 from tocsin.errors import InvalidError, Problem
-from tocsin.model.command_task import CommandPolicy
-from tocsin.model.docker_policy import DockerPolicy
 from tocsin.model.duration import Document, Whole
-from tocsin.model.kubernetes_task import KubernetesPolicy
 from tocsin.model.problems import parse
+from tocsin.model.tasks.command_task import CommandPolicy
+from tocsin.model.tasks.docker_policy import DockerPolicy
+from tocsin.model.tasks.kubernetes_task import KubernetesPolicy
 from tocsin.yaml_strict import YamlError
 
 FILE_BYTES = 4_194_304

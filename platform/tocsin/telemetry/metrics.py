@@ -14,7 +14,7 @@ from importlib.metadata import version
 from prometheus_client import Counter, Gauge, disable_created_metrics
 
 from tocsin.model.status import RunStatus
-from tocsin.model.task import KINDS
+from tocsin.model.tasks.task import KINDS
 
 RESULTS = {
     RunStatus.SUCCEEDED: "success",

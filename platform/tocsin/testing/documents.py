@@ -9,9 +9,9 @@ from typing import Any
 
 from tocsin.ids import format_job_id, parse_run_id
 from tocsin.model.responses import RunOut
-from tocsin.workflows.history import Kind
-from tocsin.workflows.simulated_run import SimulatedRun
-from tocsin.workflows.simulation import reason_of
+from tocsin.workflows.history.events import Kind
+from tocsin.workflows.simulator.simulated_run import SimulatedRun
+from tocsin.workflows.simulator.simulation import reason_of
 
 _EMPTY_RUN = {name: None for name, field in RunOut.model_fields.items() if field.is_required()}
 

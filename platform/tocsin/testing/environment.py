@@ -8,8 +8,8 @@ from typing import Self
 
 from tocsin.client import Client, substitute
 from tocsin.testing.server import Server
-from tocsin.workflows.flow import START
-from tocsin.workflows.stand_ins import StandIns, by_name, span
+from tocsin.workflows.simulator.flow import START
+from tocsin.workflows.simulator.stand_ins import StandIns, by_name, span
 
 
 class Environment:

@@ -24,16 +24,18 @@ from tocsin.errors import ConflictError, InvalidError, JsonError, NotFoundError
 from tocsin.model.problems import parse
 from tocsin.testing import documents
 from tocsin.transactions import Database, DjangoDatabase
-from tocsin.workflows import codec, django_thread, update_ids
-from tocsin.workflows.checks import UnsafeWorkflowError, check
+from tocsin.workflows import codec
 from tocsin.workflows.definitions import workflows
 from tocsin.workflows.errors import describe
-from tocsin.workflows.event_data import EventData, from_json
-from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.simulated_run import SimulatedRun
-from tocsin.workflows.simulation import Simulation, cancellation
-from tocsin.workflows.start_advice import other_function
-from tocsin.workflows.start_request import MessageBody, StartBody, UpdateBody, job_of
+from tocsin.workflows.history.event_data import EventData, from_json
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.requests import update_ids
+from tocsin.workflows.requests.start_advice import other_function
+from tocsin.workflows.requests.start_request import MessageBody, StartBody, UpdateBody, job_of
+from tocsin.workflows.simulator import django_thread
+from tocsin.workflows.simulator.simulated_run import SimulatedRun
+from tocsin.workflows.simulator.simulation import Simulation, cancellation
+from tocsin.workflows.team_code.checks import UnsafeWorkflowError, check
 
 _STATUSES = {JsonError: 400, NotFoundError: 404, ConflictError: 409}
 

@@ -1,1 +1,4 @@
-"""Durable workflows: asyncio functions that continue after their process has ended. See docs/guides/workflows.md."""
+"""Durable workflows: asyncio functions that continue after their process has ended. See docs/guides/workflows.md.
+
+The modules of this folder are what applications use. The subfolders are internal.
+"""

@@ -18,9 +18,10 @@ from dataclasses import dataclass, field
 from typing import Any, Unpack
 from uuid import uuid4
 
-from tocsin.workflows import celery_values, earlier_canvas, planned_canvas
-from tocsin.workflows.canvas_execution import NO_HEARTBEAT, OPTIONS, CanvasExecution
-from tocsin.workflows.celery_signatures import map_payloads, start_of, stored
+from tocsin.workflows import earlier_canvas
+from tocsin.workflows.celery_canvas import celery_values, planned_canvas
+from tocsin.workflows.celery_canvas.canvas_execution import NO_HEARTBEAT, OPTIONS, CanvasExecution
+from tocsin.workflows.celery_canvas.celery_signatures import map_payloads, start_of, stored
 from tocsin.workflows.decorators import workflow
 from tocsin.workflows.errors import ActivityError
 from tocsin.workflows.options import (

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Generator, Mapping
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from tocsin.errors import Problem
-from tocsin.workflows.loop import StoppableFuture
+from tocsin.workflows.event_loop.loop import StoppableFuture
 from tocsin.workflows.options import OptionError, WorkflowOptions
 
 P = ParamSpec("P")

@@ -17,8 +17,8 @@ from typing import Any, Protocol
 from tocsin.errors import InvalidError, Problem
 from tocsin.model.parameters import SEALED as SEALED
 from tocsin.workflows.errors import CodecError, describe
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.history import Event
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import Event
 
 _VALUES = ("result", "value", "details", "traceback", "digest")
 

@@ -26,10 +26,9 @@ from random import Random
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
 
-from tocsin.workflows import data, hooks, messages, messaging, steps
+from tocsin.workflows import hooks, messages, messaging, steps
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
-from tocsin.workflows.decisions import LOGGER_NAME
 from tocsin.workflows.definitions import (
     Activity,
     Workflow,
@@ -39,9 +38,10 @@ from tocsin.workflows.definitions import (
     new_workflow,
     when_awaited,
 )
+from tocsin.workflows.engine.decisions import LOGGER_NAME
+from tocsin.workflows.engine.execution import Execution, current
 from tocsin.workflows.errors import OutsideError, PermanentError
-from tocsin.workflows.execution import Execution, current
-from tocsin.workflows.history import MAX_ITEM_BYTES, WARN_EVENTS
+from tocsin.workflows.history.events import MAX_ITEM_BYTES, WARN_EVENTS
 from tocsin.workflows.keywords import WorkflowKeywords
 from tocsin.workflows.messages import Method
 from tocsin.workflows.options import (
@@ -54,6 +54,7 @@ from tocsin.workflows.options import (
     changed,
     refuse_long_attempt,
 )
+from tocsin.workflows.values import data
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -269,9 +270,9 @@ class WorkflowApi:
         `celery` can also be a signature or a canvas: `await workflow.task(celery=charge.s(7))` returns the task's
         result, or raises ActivityError.
         """
-        from tocsin.model.task import Task
-        from tocsin.workflows.canvas_execution import OPTIONS as CELERY_OPTIONS
-        from tocsin.workflows.celery_signatures import signature_request
+        from tocsin.model.tasks.task import Task
+        from tocsin.workflows.celery_canvas.canvas_execution import OPTIONS as CELERY_OPTIONS
+        from tocsin.workflows.celery_canvas.celery_signatures import signature_request
 
         is_signature = (
             task.keys() == {"celery"} and isinstance(task["celery"], dict) and "task" in task["celery"]

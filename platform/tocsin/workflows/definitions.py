@@ -21,11 +21,11 @@ from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack
 
-from tocsin.workflows import data
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.errors import OutsideError
+from tocsin.workflows.event_loop.loop import Wrapper
+from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.keywords import WorkflowKeywords
-from tocsin.workflows.loop import Wrapper
 from tocsin.workflows.options import (
     NOT_GIVEN,
     Concurrency,
@@ -38,7 +38,7 @@ from tocsin.workflows.options import (
 )
 from tocsin.workflows.options import ActivityOptions as ActivityOptions
 from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
-from tocsin.workflows.rules import chapter_rules
+from tocsin.workflows.values import data
 
 P = ParamSpec("P")
 R = TypeVar("R")

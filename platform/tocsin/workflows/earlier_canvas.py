@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
-from tocsin.model.celery_task import RESULT_HEADER, SENDING_OPTIONS
-from tocsin.workflows.canvas_plan import Signature
+from tocsin.model.tasks.celery_task import RESULT_HEADER, SENDING_OPTIONS
+from tocsin.workflows.celery_canvas.canvas_plan import Signature
 from tocsin.workflows.decorators import workflow
 
 

@@ -18,11 +18,11 @@ from typing import Any, Concatenate, Generic, TypeVarTuple, overload
 
 from typing_extensions import ParamSpec, TypeVar
 
-from tocsin.workflows import data
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.event_data import EventData
-from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.rules import chapter_rules
+from tocsin.workflows.history.event_data import EventData
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.history.rules import chapter_rules
+from tocsin.workflows.values import data
 
 P = ParamSpec("P", default=...)
 R = TypeVar("R", default=Any)

@@ -10,10 +10,11 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-from tocsin.workflows import data, messages
+from tocsin.workflows import messages
 from tocsin.workflows.activity_context import current
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Caller, checked, new_activity, when_awaited
+from tocsin.workflows.values import data
 
 _OPTIONS = {"timeout": "30s", "retry_policy": {"initial": "1s", "max": "1m"}, "max_attempts": 10}
 

@@ -24,8 +24,8 @@ from tocsin.errors import InvalidError, Problem
 from tocsin.model.duration import Document, Seconds, Whole
 from tocsin.model.job import POOL_PATTERN, RetryPolicy
 from tocsin.model.policy import ActivityRetryPolicy
+from tocsin.model.tasks.workflow_task import CONTEXT, Context
 from tocsin.model.workflow_id import WorkflowId
-from tocsin.model.workflow_task import CONTEXT, Context
 from tocsin.schedules.values import duration_text
 from tocsin.workflows.errors import class_name
 from tocsin.workflows.keywords import IfEnded, IfRunning, Tier

@@ -20,9 +20,10 @@ from typing import Any, Generic, Self, TypeVar, overload
 
 from tocsin.config.variables import read_variable
 from tocsin.transactions import Database, TransactionError, adapt
-from tocsin.workflows import codec, data
+from tocsin.workflows import codec
 from tocsin.workflows.activity_context import ActivityCancelled, current
 from tocsin.workflows.errors import PermanentError
+from tocsin.workflows.values import data
 
 R = TypeVar("R")
 # Index: tocsin_steps_pkey.

@@ -31,20 +31,20 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, overload
 
-from tocsin.model.workflow_task import WorkflowTask
-from tocsin.workflows import data
-from tocsin.workflows.checks import UnsafeWorkflowError, check
+from tocsin.model.tasks.workflow_task import WorkflowTask
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.flow import RUN_ID
-from tocsin.workflows.flow import START as START
-from tocsin.workflows.flow import Done as Done
-from tocsin.workflows.flow import Flow as Flow
-from tocsin.workflows.flow import UpdateError as UpdateError
-from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.stand_ins import Slow as Slow
-from tocsin.workflows.stand_ins import StandIns, by_name
-from tocsin.workflows.stand_ins import no_worker as no_worker
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.simulator.flow import RUN_ID
+from tocsin.workflows.simulator.flow import START as START
+from tocsin.workflows.simulator.flow import Done as Done
+from tocsin.workflows.simulator.flow import Flow as Flow
+from tocsin.workflows.simulator.flow import UpdateError as UpdateError
+from tocsin.workflows.simulator.stand_ins import Slow as Slow
+from tocsin.workflows.simulator.stand_ins import StandIns, by_name
+from tocsin.workflows.simulator.stand_ins import no_worker as no_worker
+from tocsin.workflows.team_code.checks import UnsafeWorkflowError, check
+from tocsin.workflows.values import data
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -18,7 +18,7 @@ from celery.beat import ScheduleEntry, Scheduler
 from kombu.messaging import Producer
 from kombu.utils.json import dumps, loads
 
-from tocsin.model.celery_task import ROW_NAME, CeleryTask, job_of_entry
+from tocsin.model.tasks.celery_task import ROW_NAME, CeleryTask, job_of_entry
 
 _KEYS = ("task", "schedule", "args", "kwargs", "options", "relative")
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from celery import schedules
 
-from tocsin.model.celery_task import MAX_EXPIRY, NOT_SENT, ROW_JOB, ROW_NAME, CeleryTask
+from tocsin.model.tasks.celery_task import MAX_EXPIRY, NOT_SENT, ROW_JOB, ROW_NAME, CeleryTask
 
 log = logging.getLogger(__name__)
 TIMEOUT = 1.0  # seconds

@@ -45,8 +45,8 @@ from tocsin import clock
 from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
-from tocsin.green_threads import refuse_green_threads
-from tocsin.model.celery_task import (
+from tocsin.model.status import Reason
+from tocsin.model.tasks.celery_task import (
     MISSED_IN_OUTAGE,
     RESULT_HEADER,
     ROW_JOB,
@@ -55,7 +55,7 @@ from tocsin.model.celery_task import (
     CeleryTask,
     is_step_of_canvas,
 )
-from tocsin.model.status import Reason
+from tocsin.runtime.green_threads import refuse_green_threads
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces

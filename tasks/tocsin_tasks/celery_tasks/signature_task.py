@@ -1,4 +1,4 @@
-"""Task that a workflow of release 0.4.0 has made from a Celery signature (`tocsin.workflows.canvas_plan`)."""
+"""Task that a workflow of release 0.4.0 has made from a Celery signature (`celery_canvas/canvas_plan`)."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any
 
 from celery import Celery
 
-from tocsin.model.celery_task import ERRBACK_TASK, OPTIONS_HEADER, CeleryTask
+from tocsin.model.tasks.celery_task import ERRBACK_TASK, OPTIONS_HEADER, CeleryTask
 from tocsin.store.attempts.records import Claimed
-from tocsin.workflows import celery_values
+from tocsin.workflows.celery_canvas import celery_values
 
 
 class SignatureTask(CeleryTask):

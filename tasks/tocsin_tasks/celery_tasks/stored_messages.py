@@ -16,7 +16,7 @@ from tocsin import clock
 from tocsin.config import topology
 from tocsin.model.duration import Document
 from tocsin.store.runs.output import Output
-from tocsin.workflows import celery_values
+from tocsin.workflows.celery_canvas import celery_values
 from tocsin_tasks.celery_tasks import destinations
 from tocsin_tasks.celery_tasks.recording import payload_bytes, record
 

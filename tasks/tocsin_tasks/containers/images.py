@@ -22,9 +22,9 @@ from docker.errors import APIError, ImageNotFound
 from pydantic_core import PydanticCustomError
 
 from tocsin.errors import TocsinError
-from tocsin.model.docker_task import DockerTask, container_path
-from tocsin.model.image import Image, parse_image
 from tocsin.model.secret_reference import fill_secrets
+from tocsin.model.tasks.docker_task import DockerTask, container_path
+from tocsin.model.tasks.image import Image, parse_image
 from tocsin_tasks.containers.engine import Engine, RefusedError
 
 PULLS = 2

@@ -27,10 +27,10 @@ from docker.errors import APIError
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import TocsinError
-from tocsin.model.docker_task import DockerTask
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
-from tocsin.model.task import Task
+from tocsin.model.tasks.docker_task import DockerTask
+from tocsin.model.tasks.task import Task
 from tocsin_tasks.containers import ending, log_stream, placement, spec
 from tocsin_tasks.containers.container_log import ContainerLog
 from tocsin_tasks.containers.engine import Engine, EngineDownError, RefusedError

@@ -26,7 +26,7 @@ from docker import APIClient
 from docker.errors import APIError
 from docker.types import DriverConfig, Mount
 
-from tocsin.model.docker_task import MEBI, SECRETS_PATH
+from tocsin.model.tasks.docker_task import MEBI, SECRETS_PATH
 from tocsin_tasks.containers.engine import RefusedError
 
 HOLD_SECONDS = 60

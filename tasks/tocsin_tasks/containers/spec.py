@@ -13,8 +13,8 @@ from typing import Any
 from docker.types import LogConfig, Mount
 
 from tocsin.ids import RunKey, parse_run_id
-from tocsin.model.docker_task import MEBI, DockerTask
 from tocsin.model.secret_reference import fill_secrets
+from tocsin.model.tasks.docker_task import MEBI, DockerTask
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.containers.secret_files import volume_of
 from tocsin_tasks.execution.programs import run_variables

@@ -20,8 +20,8 @@ from uuid import UUID
 
 from tocsin import clock
 from tocsin.ids import RunKey
-from tocsin.model.polling import LAST_POLL_SECONDS, POLL_SECONDS
-from tocsin.model.task_kinds import ACTIVITY
+from tocsin.model.tasks.polling import LAST_POLL_SECONDS, POLL_SECONDS
+from tocsin.model.tasks.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
 

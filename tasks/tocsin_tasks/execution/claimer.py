@@ -20,7 +20,7 @@ from datetime import timedelta
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
-from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
+from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.day_ranges import groups

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import NOT_STOPPED, Reason
-from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
+from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (

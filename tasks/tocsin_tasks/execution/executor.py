@@ -25,11 +25,11 @@ from datetime import timedelta
 from typing import Any
 
 from tocsin import clock
-from tocsin.cancellation import cancel_tasks
 from tocsin.config.queues import parse_queue, release_of
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
+from tocsin.runtime.cancellation import cancel_tasks
 from tocsin.store.attempts import overdue
 from tocsin.store.cluster import workers
 from tocsin.store.dead_letters import dead_messages

@@ -23,9 +23,10 @@ from math import inf
 
 from msgspec.structs import replace
 
-from tocsin import clock, crash_points
+from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
+from tocsin.runtime import crash_points
 from tocsin.store.attempts.records import Ending
 from tocsin.store.attempts.results import INLINE_OUTPUT
 from tocsin.store.shards.day_ranges import groups

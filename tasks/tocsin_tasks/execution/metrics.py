@@ -10,7 +10,7 @@ from prometheus_client import Counter, Histogram
 from tocsin import clock
 from tocsin.config.queues import parse_queue
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending
 from tocsin.telemetry.metrics import RESULTS, kind_label, run_ended
 from tocsin.workflows import definitions

@@ -18,7 +18,7 @@ from importlib import import_module
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.model.secret_reference import mentions, secret_names
-from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
+from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.security.envelope import Keyring, SecretKeyError
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.secrets import sent

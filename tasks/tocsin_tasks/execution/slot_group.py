@@ -13,7 +13,7 @@ from typing import Any
 from tocsin import clock
 from tocsin.config.queues import own_kind
 from tocsin.ids import parse_run_id
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.shards import Shard
 from tocsin.store.shards.wakeups import START_CHANNEL
 from tocsin_tasks.execution.attempts import Attempt, Attempts

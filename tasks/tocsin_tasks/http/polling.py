@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.model.policy import RETRY_AFTER_CAP, Failure
-from tocsin.model.polling import MissingBodyError, Polling
 from tocsin.model.status import NOT_STOPPED, Reason
 from tocsin.model.target_url import MAX_URL_LENGTH, url_fault
+from tocsin.model.tasks.polling import MissingBodyError, Polling
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Failed, Outcome, Poll, Succeeded, failed
 from tocsin_tasks.http.response import Response, parse_retry_after

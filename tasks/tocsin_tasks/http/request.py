@@ -12,9 +12,9 @@ from types import MappingProxyType
 from urllib.parse import quote
 
 from tocsin import __version__, clock
-from tocsin.model.http_credentials import ClientTls, HttpAuth
 from tocsin.model.secret_reference import fill_secrets
-from tocsin.model.task import HttpTask
+from tocsin.model.tasks.http_credentials import ClientTls, HttpAuth
+from tocsin.model.tasks.task import HttpTask
 from tocsin.model.template import fill, fill_body, fill_url, map_texts
 from tocsin.security.signature import HEADER, sign
 from tocsin.store.attempts.records import Claimed

@@ -24,11 +24,11 @@ import msgspec
 from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
 from tocsin.model.policy import Failure, may_retry
-from tocsin.model.polling import Polling
 from tocsin.model.secret_reference import texts_with_braces
 from tocsin.model.status import Reason
 from tocsin.model.target_url import split_site
-from tocsin.model.task import HttpTask, Task
+from tocsin.model.tasks.polling import Polling
+from tocsin.model.tasks.task import HttpTask, Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.claimed_rows import CACHED_TASK

@@ -21,10 +21,10 @@ from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.config.settings import Settings
-from tocsin.model.kubernetes_task import KubernetesTask
 from tocsin.model.status import Reason
-from tocsin.model.task import Task
-from tocsin.model.task_kinds import OVERTIME_SECONDS
+from tocsin.model.tasks.kubernetes_task import KubernetesTask
+from tocsin.model.tasks.task import Task
+from tocsin.model.tasks.task_kinds import OVERTIME_SECONDS
 from tocsin.store.runs.logs import WAITING_NOTE
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.live_log import LiveLogs

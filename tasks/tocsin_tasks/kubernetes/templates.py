@@ -6,8 +6,8 @@ import asyncio
 from datetime import datetime
 
 from tocsin import clock
-from tocsin.model.kubernetes_task import KubernetesTask
 from tocsin.model.status import Reason
+from tocsin.model.tasks.kubernetes_task import KubernetesTask
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.execution.outcome import Failed, Resume, Skipped, failed, passed_on
 from tocsin_tasks.kubernetes.cluster import Cluster, path_of

@@ -10,7 +10,7 @@ from tocsin.config.shard_map import ShardMap
 from tocsin.errors import ConflictError, TocsinError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs

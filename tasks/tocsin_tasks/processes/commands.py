@@ -8,9 +8,9 @@ import pwd
 from collections.abc import Mapping
 from typing import Any
 
-from tocsin.model.command_task import CommandTask
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
+from tocsin.model.tasks.command_task import CommandTask
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import Outcome, failed
 from tocsin_tasks.processes.supervision import ProcessRunner, Program

@@ -9,10 +9,10 @@ import tempfile
 from typing import IO, Any
 
 from tocsin.client import declare
-from tocsin.model.function_task import FunctionTask
 from tocsin.model.policy import Failure
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
+from tocsin.model.tasks.function_task import FunctionTask
 from tocsin.model.template import map_texts
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.attempts import Attempt

@@ -29,15 +29,16 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from tocsin import clock, crash_points
+from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import own_run
 from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import Reason, RunStatus, Suspension
+from tocsin.runtime import crash_points
 from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.workflows.streams import Chunk, Source
-from tocsin.workflows import codec, data, definitions, hooks
+from tocsin.workflows import codec, definitions, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.codec import each
 from tocsin.workflows.definitions import Activity
@@ -50,9 +51,10 @@ from tocsin.workflows.errors import (
     is_permanent,
     traceback_of,
 )
-from tocsin.workflows.loading import uses_django
-from tocsin.workflows.plain_json import json_size
-from tocsin.workflows.rules import chapter_rules, rules_of_activity
+from tocsin.workflows.history.rules import chapter_rules, rules_of_activity
+from tocsin.workflows.team_code.loading import uses_django
+from tocsin.workflows.values import data
+from tocsin.workflows.values.plain_json import json_size
 from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (

@@ -14,7 +14,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from tocsin.workflows.loading import uses_django
+from tocsin.workflows.team_code.loading import uses_django
 
 T = TypeVar("T")
 MAX_STUCK = 1000  # threads that may still run after their attempts have ended

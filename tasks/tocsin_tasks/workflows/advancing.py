@@ -8,17 +8,18 @@ from datetime import timedelta
 
 from msgspec.structs import replace
 
-from tocsin import clock, crash_points
+from tocsin import clock
 from tocsin.errors import TocsinError
 from tocsin.model.status import RunStatus
+from tocsin.runtime import crash_points
 from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
 from tocsin.workflows.codec import Values
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.engine.next_attempt import TOO_LATE
 from tocsin.workflows.errors import OutsideError
-from tocsin.workflows.event_data import EventData
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import MAX_EVENTS, MESSAGES, Event, Kind
-from tocsin.workflows.next_attempt import TOO_LATE
+from tocsin.workflows.history.event_data import EventData
+from tocsin.workflows.history.events import MAX_EVENTS, MESSAGES, Event, Kind
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows import queries
 from tocsin_tasks.workflows.child_runs import sealed

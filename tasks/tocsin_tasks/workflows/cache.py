@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
-from tocsin.workflows.execution import Execution
+from tocsin.workflows.engine.execution import Execution
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
 

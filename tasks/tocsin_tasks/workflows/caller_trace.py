@@ -18,8 +18,8 @@ from tocsin.store.attempts.records import Lease
 from tocsin.telemetry import traces
 from tocsin.telemetry.spans import Span, fired_span
 from tocsin.workflows.activity_context import ActivityInfo
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.history.events import Event, Kind
 
 
 def workflow_spans(key: RunKey, workflow: Execution, end: Event) -> Iterator[Span]:

@@ -6,15 +6,15 @@ from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
-from tocsin.model.celery_task import is_step_of_canvas
+from tocsin.model.tasks.celery_task import is_step_of_canvas
 from tocsin.store.workflows.links import LINK
 from tocsin.workflows import children, definitions
 from tocsin.workflows.codec import Values, each
-from tocsin.workflows.decisions import Decisions
 from tocsin.workflows.definitions import ActivityOptions
+from tocsin.workflows.engine.decisions import Decisions
 from tocsin.workflows.errors import PermanentError, class_name
-from tocsin.workflows.event_data import Request
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.event_data import Request
+from tocsin.workflows.history.events import Event, Kind
 
 WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
 _CALL = ("name", "args", "kwargs", "runId", "variants", "origin", "child")

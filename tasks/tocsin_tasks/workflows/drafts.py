@@ -16,8 +16,8 @@ from typing import Any
 
 from tocsin.store.shards.arrays import to_text
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, gives_up
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.history.events import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, gives_up
 
 MAX_PART_EVENTS = 500
 MAX_PART_BYTES = 4 * 1024 * 1024

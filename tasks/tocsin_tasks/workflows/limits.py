@@ -16,10 +16,10 @@ from tocsin import clock
 from tocsin.model.workflow_limits import has_attempts, has_timeout
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
-from tocsin.workflows.event_data import EventData
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.next_attempt import first_event, retry_time
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.engine.next_attempt import first_event, retry_time
+from tocsin.workflows.history.event_data import EventData
+from tocsin.workflows.history.events import Event, Kind
 
 LEFT_OVER = frozenset({Kind.ACTIVITY_ENDED, Kind.CHILD_ENDED})  # inputs that may belong to the failed attempt
 

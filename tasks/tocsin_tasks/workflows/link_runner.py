@@ -22,9 +22,9 @@ from tocsin.store.workflows import links
 from tocsin.store.workflows.links import IdTakenError, Link, Progress, Request
 from tocsin.store.workflows.workflow_tasks import HistoryRequest, WorkflowTask
 from tocsin.workflows.errors import describe
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.history import Event, Kind
-from tocsin.workflows.start_request import StartBody
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.requests.start_request import StartBody
 from tocsin_tasks.execution.outcome import Outcome, Resume, WorkflowDecided, held
 from tocsin_tasks.workflows.reading import Reader
 

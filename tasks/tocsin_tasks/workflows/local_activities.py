@@ -24,12 +24,12 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.ids import own_run
 from tocsin.model.policy import is_unrepeatable
-from tocsin.model.task_kinds import ACTIVITY
+from tocsin.model.tasks.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
-from tocsin.workflows.decisions import Decisions
-from tocsin.workflows.history import Event, Kind, gives_up
+from tocsin.workflows.engine.decisions import Decisions
+from tocsin.workflows.history.events import Event, Kind, gives_up
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.child_runs import definition_of

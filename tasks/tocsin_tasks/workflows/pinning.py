@@ -20,9 +20,9 @@ from tocsin import clock
 from tocsin.config.queues import app_release
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
-from tocsin.model.celery_task import is_step_of_canvas
 from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Release, Releases, Values, Work
-from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
+from tocsin.model.tasks.celery_task import is_step_of_canvas
+from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.cluster import releases
 from tocsin.store.shards import connect
@@ -31,8 +31,8 @@ from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
-from tocsin.workflows.parameter_forms import parameters_of
-from tocsin.workflows.sources import local_sources
+from tocsin.workflows.team_code.sources import local_sources
+from tocsin.workflows.values.parameter_forms import parameters_of
 
 logger = logging.getLogger(__name__)
 REGISTER_SECONDS = 60.0

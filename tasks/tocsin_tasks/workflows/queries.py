@@ -11,10 +11,10 @@ from tocsin.ids import RunKey, parse_run_id
 from tocsin.store.workflows.workflow_tasks import HistoryPage
 from tocsin.workflows import definitions
 from tocsin.workflows.codec import each
+from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError, describe
-from tocsin.workflows.event_data import Message
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event
+from tocsin.workflows.history.event_data import Message
+from tocsin.workflows.history.events import Event
 from tocsin_tasks.workflows.pinning import Placement
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.side_thread import BlockedError

@@ -13,12 +13,12 @@ from datetime import timedelta
 from tocsin import clock
 from tocsin.ids import RunKey
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
-from tocsin.workflows import repair
 from tocsin.workflows.codec import Values
+from tocsin.workflows.engine import repair
 from tocsin.workflows.errors import CodecError
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.history import MESSAGES, Event, Kind, without
-from tocsin.workflows.rules import rules_of_chapter
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import MESSAGES, Event, Kind, without
+from tocsin.workflows.history.rules import rules_of_chapter
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.workflow_code import WorkflowCode

@@ -9,10 +9,10 @@ from tocsin import clock
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows import definitions
+from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import ENDINGS, REQUESTS, Event, Kind
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import ENDINGS, REQUESTS, Event, Kind
 from tocsin_tasks.execution.outcome import (
     Outcome,
     WorkflowDecided,

@@ -17,17 +17,17 @@ from collections.abc import Coroutine, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from tocsin import crash_points
 from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.ids import RunKey
+from tocsin.runtime import crash_points
 from tocsin.store.shards import Shard
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.store.workflows.links import LINK
 from tocsin.telemetry import traces
 from tocsin.workflows.codec import Values
+from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError, OutsideError
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import WARN_EVENTS
+from tocsin.workflows.history.events import WARN_EVENTS
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     Outcome,

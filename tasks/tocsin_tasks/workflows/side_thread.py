@@ -26,7 +26,7 @@ from typing import Any, Protocol, TypeVar
 from tocsin.clock import monotonic
 from tocsin.telemetry.liveness import WatchedThread
 from tocsin.workflows.errors import is_own_file
-from tocsin.workflows.loop import Interrupted
+from tocsin.workflows.event_loop.loop import Interrupted
 
 T = TypeVar("T")
 _FRAMES = 15

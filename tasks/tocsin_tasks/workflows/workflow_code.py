@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 from tocsin import clock
 from tocsin.workflows.codec import Values
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.history.events import Event
 from tocsin_tasks.workflows.side_thread import SideThread
 
 logger = logging.getLogger(__name__)

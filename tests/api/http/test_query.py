@@ -21,7 +21,6 @@ from tocsin_api.routes.explain_time import TimeQuery
 from tocsin_api.routes.job_search import JobSearchQuery
 from tocsin_api.routes.jobs import DeleteQuery, JobQuery
 from tocsin_api.routes.logs import LogQuery
-from tocsin_api.routes.releases import HistoriesQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
 from tocsin_api.routes.run_summary import HoursQuery, SummaryQuery
 from tocsin_api.routes.runs import RunQuery, SpanQuery
@@ -30,10 +29,11 @@ from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
 from tocsin_api.routes.short_run_ids import ShortIdQuery
 from tocsin_api.routes.teams import TeamsQuery
 from tocsin_api.routes.waits import WaitsQuery
-from tocsin_api.routes.workflow_list import CountQuery, WorkflowQuery
-from tocsin_api.routes.workflow_stream import ItemQuery, PositionQuery
-from tocsin_api.routes.workflow_timeline import TimelineQuery
-from tocsin_api.routes.workflows import HistoryQuery
+from tocsin_api.routes.workflows.releases import HistoriesQuery
+from tocsin_api.routes.workflows.workflow_actions import HistoryQuery
+from tocsin_api.routes.workflows.workflow_list import CountQuery, WorkflowQuery
+from tocsin_api.routes.workflows.workflow_stream import ItemQuery, PositionQuery
+from tocsin_api.routes.workflows.workflow_timeline import TimelineQuery
 
 
 def refusals(model: type[BaseModel], query: str) -> list[Problem]:

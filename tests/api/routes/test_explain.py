@@ -14,9 +14,9 @@ from tests.support.node_and_worker import MINUTE, Asked, World
 from tocsin.config.settings import Settings
 from tocsin.ids import parse_job_id, parse_run_id
 from tocsin.model.access import Role
-from tocsin.model.celery_task import MISSED_IN_OUTAGE
 from tocsin.model.policy import WaitingRun
 from tocsin.model.status import Reason
+from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE
 from tocsin.store.access import tokens
 from tocsin.store.attempts.records import Ending
 from tocsin.store.concurrency import permits

@@ -9,12 +9,12 @@ from decimal import Decimal
 from typing import Any
 
 from tocsin.store.shards.arrays import to_text
-from tocsin.workflows import data, exact_json
 from tocsin.workflows.definitions import Workflow, activities
+from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import describe
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import ENDINGS, Event, Kind
+from tocsin.workflows.history.events import ENDINGS, Event, Kind
 from tocsin.workflows.testing import START
+from tocsin.workflows.values import data, exact_json
 
 RUN = "run_" + "0" * 46
 

@@ -1,6 +1,6 @@
 """Workflows that the previous release can execute as well. As a program, it prints their histories as JSON.
 
-Each one depends on a rule that has changed since; see `tocsin.workflows.history`.
+Each one depends on a rule that has changed since; see `tocsin.workflows.history.rules`.
 """
 
 from __future__ import annotations

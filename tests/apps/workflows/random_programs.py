@@ -25,11 +25,11 @@ from itertools import takewhile
 from typing import Any
 
 from tocsin import activity, workflow
-from tocsin.workflows import data
 from tocsin.workflows.definitions import Workflow, activities
+from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.values import data
 from workflows.handover import stored, taken_over
 
 VALUES = ("{'pear': [1], 'fig': 2}", "[3, 1]", "1e22", "'a\\0b'", "{'pear', 'fig', 'plum'}", "{2: None}")

@@ -16,8 +16,8 @@ from celery.schedules import crontab, schedule
 
 from beatshard.celery_beat.entries import EntryError, job
 from tests.support.paths import DATA
-from tocsin.model.celery_task import job_of_entry
 from tocsin.model.job import NAME_PATTERN
+from tocsin.model.tasks.celery_task import job_of_entry
 from tocsin.schedules import next_after, parse
 
 NOW = datetime(2026, 5, 4, 3, 2, 1, 500_000, tzinfo=UTC)

@@ -15,8 +15,8 @@ from tests.support.api import TASK, Api
 from tests.support.run_rows import run_of
 from tocsin.clock import now
 from tocsin.config.settings import Settings
-from tocsin.model.celery_task import ROW_JOB
 from tocsin.model.problems import parse_job
+from tocsin.model.tasks.celery_task import ROW_JOB
 
 
 def test_jobs_and_unsent_tasks_of_another_team_are_ignored(api: Api, settings: Settings) -> None:

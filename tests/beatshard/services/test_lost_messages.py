@@ -8,7 +8,7 @@ from redis import Redis
 from tests.support.patience import PATIENCE
 from tests.support.platform import Platform
 from tocsin.config.queues import queue_name
-from tocsin.model.task_kinds import TASK_KINDS
+from tocsin.model.tasks.task_kinds import TASK_KINDS
 
 # A queued run of each kind. The node reads only its kind and its pool, which is named after the kind.
 _RUN = """

@@ -307,7 +307,7 @@ def test_node_that_died_before_it_started_the_run(
 
     team.fail(job)
     with monkeypatch.context() as patched:
-        patched.setattr("tocsin.crash_points.point", die)
+        patched.setattr("tocsin.runtime.crash_points.point", die)
         with pytest.raises(KeyboardInterrupt):
             team.wait()
     assert team.count("runs WHERE task_kind = 'notice'") == 0
@@ -333,7 +333,7 @@ def test_events_count_once_if_a_node_dies_before_it_deletes_them(
 ) -> None:
     team.fail(job)
     with monkeypatch.context() as patched:
-        patched.setattr("tocsin.crash_points.point", Mock(side_effect=KeyboardInterrupt))
+        patched.setattr("tocsin.runtime.crash_points.point", Mock(side_effect=KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
             team.notifier.run_round()
     team.fail(job)

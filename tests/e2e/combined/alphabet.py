@@ -53,7 +53,7 @@ TESTED_ELSEWHERE = {
     "tests/api/routes/test_runs.py": "retryRun",
     "tests/api/routes/test_backfills.py": "pauseBackfill resumeBackfill cancelBackfill",
     "tests/platform/store/group_commit/test_writes.py": "startWorkflows",
-    "tests/api/routes/test_workflow_list.py": "changeWorkflows",
+    "tests/api/routes/workflows/test_workflow_list.py": "changeWorkflows",
     "tests/platform/store/workflows/test_retries.py": "retryWorkflowActivities",
     "tests/tasks/workflows": (
         "startWorkflow signalWorkflow updateWorkflow queryWorkflow cancelWorkflow pauseWorkflow resumeWorkflow"

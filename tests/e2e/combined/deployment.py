@@ -39,7 +39,7 @@ from tocsin.store.shards import Shard, async_connections, connect, engine_for
 from tocsin.store.triggers import firing, partitions
 from tocsin.store.triggers.plans import PlanCache
 from tocsin.store.workflows import workflow_tasks
-from tocsin.workflows.history import ENDINGS, Event, Kind
+from tocsin.workflows.history.events import ENDINGS, Event, Kind
 from tocsin_api.app import create_app
 from tocsin_tasks.execution.outcome import missed
 

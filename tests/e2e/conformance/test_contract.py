@@ -15,8 +15,8 @@ from shell_scripts import digest
 from tests.e2e.conformance.kinds import KINDS, Kind, Work
 from tests.support.patience import eventually, growing_limits
 from tocsin.model.status import FINAL, NOT_STOPPED
-from tocsin.model.task import Task
-from tocsin.workflows.history import MAX_VALUE_BYTES
+from tocsin.model.tasks.task import Task
+from tocsin.workflows.history.events import MAX_VALUE_BYTES
 
 OUTPUT_LIMIT = 262_144
 VALUES = [None, False, 0, 2**70, 1.0, "", "123", 'é "\\\n\0😀', [], {"b": [1e22, None], "a": {}}]

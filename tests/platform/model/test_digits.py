@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tocsin.model.notice import Quiet
 from tocsin.model.policy import RetryPolicy
-from tocsin.model.task import HttpTask
+from tocsin.model.tasks.task import HttpTask
 
 TWO = "\N{FULLWIDTH DIGIT TWO}"
 

@@ -15,8 +15,8 @@ from pydantic import AliasChoices, BaseModel, ConfigDict, Field, RootModel, comp
 from typing_extensions import TypedDict
 
 from tocsin.model.parameters import SEALED, TYPED, Parameters
-from tocsin.workflows import data
-from tocsin.workflows.parameter_forms import parameters_of
+from tocsin.workflows.values import data
+from tocsin.workflows.values.parameter_forms import parameters_of
 
 
 @dataclass

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from tocsin.model.release import Release, Releases, Work
 from tocsin.model.served_teams import ServedTeams
-from tocsin.workflows.parameter_forms import parameters_of
+from tocsin.workflows.values.parameter_forms import parameters_of
 
 WORK = Work("a", "default", "shop")
 

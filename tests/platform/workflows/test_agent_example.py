@@ -13,7 +13,7 @@ from pydantic_ai.messages import ModelRequest, ToolReturnPart, UserPromptPart
 from pydantic_ai.models.function import AgentInfo, DeltaToolCall, DeltaToolCalls, FunctionModel
 
 from tocsin import activity
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history.events import Kind
 from tocsin.workflows.testing import run
 from workflows.long_agent import agent as example
 

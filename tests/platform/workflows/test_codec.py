@@ -9,7 +9,7 @@ import pytest
 from tests.support.workflows import Shop
 from tocsin.errors import InvalidError
 from tocsin.workflows.codec import Values, load
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
 from tocsin.workflows.testing import START
 from workflows.shop import codec
 

@@ -9,7 +9,7 @@ import pytest
 
 from tocsin import activity, workflow
 from tocsin.workflows.errors import ReadOnlyError
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history.events import Kind
 from workflows.handover import HandedOver
 
 

@@ -8,10 +8,10 @@ import pytest
 from pydantic import BaseModel, field_serializer
 
 from tocsin import PermanentError, activity, workflow
-from tocsin.workflows import execution
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.flow import RUN_ID
-from tocsin.workflows.history import Kind
+from tocsin.workflows.engine import execution
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.history.events import Kind
+from tocsin.workflows.simulator.flow import RUN_ID
 from tocsin.workflows.testing import no_worker, replay, run, start
 
 encoded: list[str] = []

@@ -10,7 +10,7 @@ from pydantic import BaseModel
 
 from tocsin import activity, workflow
 from tocsin.workflows.errors import ActivityError, OutsideError, PermanentError
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history.events import Kind
 from tocsin.workflows.testing import Flow, Slow, UpdateError, no_worker, run, start
 
 

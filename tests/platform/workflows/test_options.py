@@ -73,7 +73,7 @@ async def main() -> int:
 
 reveal_type(run(child, 3).value)  # list[str]
 reveal_type(run(child, n=3, activities={length: lambda text: 3}, order=None).value)  # list[str]
-reveal_type(start(child, 3).finish().history)  # tuple[tocsin.workflows.history.Event, ...]
+reveal_type(start(child, 3).finish().history)  # tuple[tocsin.workflows.history.events.Event, ...]
 reveal_type(start(child, 3).value)  # list[str]
 run(child, 3, activities=[length])  # call-arg
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.patience import PATIENCE
 from tocsin.errors import InvalidError
-from tocsin.model.docker_task import DockerTask
+from tocsin.model.tasks.docker_task import DockerTask
 from tocsin_tasks.containers import spec
 from tocsin_tasks.containers.engine import Engine
 from tocsin_tasks.containers.images import Images, MissingImageError, PullError

@@ -9,9 +9,9 @@ from typing import Any
 from tests.support.workflows import Shop
 from tocsin.ids import parse_run_id
 from tocsin.workflows.definitions import workflows
-from tocsin.workflows.exact_json import from_text
-from tocsin.workflows.execution import Execution
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.values.exact_json import from_text
 from workflows import ledger, shop, shop_next  # noqa: F401  # registers the workflows for the replay
 
 

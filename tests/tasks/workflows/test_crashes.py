@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.workflows import NEXT, Shop
 from tests.tasks.workflows.results import ended, result_of
-from tocsin.crash_points import POINTS
+from tocsin.runtime.crash_points import POINTS
 
 WORKERS = [name for name in POINTS if name.startswith(("step-", "activity-", "attempt-"))]
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.platform.workflows.test_identity import started
+from tests.platform.workflows.engine.test_identity import started
 from tests.support.attempt import SCHEDULED_AT, attempt
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
 from tocsin_tasks.workflows.limits import begin_again, earlier_cancellations, with_retry
 
 CLAIMED = attempt({"workflow": {"name": "shop.order", "limits": ["maxAttempts"]}})

@@ -17,7 +17,7 @@ from tests.support.workflows import Incidents
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import services
 from tocsin.diagnosis.examination import examine
-from tocsin.workflows.rules import CURRENT_RULES
+from tocsin.workflows.history.rules import CURRENT_RULES
 
 
 class Deployments(Incidents):

@@ -24,7 +24,7 @@ from tests.support import previous
 from tests.support.application import Application
 from tests.support.patience import PATIENCE
 from tests.support.workflows import Shop
-from tocsin.crash_points import POINTS
+from tocsin.runtime.crash_points import POINTS
 from workflows.release_programs import COMPENSATED, generate
 
 MODULE = "workflows.release_programs"

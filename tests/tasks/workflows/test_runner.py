@@ -17,7 +17,7 @@ from tests.tasks.workflows.results import ended, result_of
 from tocsin.store.attempts import leases, reaping, results
 from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
 from workflows import shop as code
 
 

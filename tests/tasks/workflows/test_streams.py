@@ -20,7 +20,7 @@ from tocsin.ids import parse_run_id
 from tocsin.store.workflows import streams
 from tocsin.workflows import testing
 from tocsin.workflows.errors import CodecError
-from tocsin.workflows.history import MAX_ITEM_BYTES
+from tocsin.workflows.history.events import MAX_ITEM_BYTES
 from tocsin_api.dispatch import KEEPALIVE_SECONDS
 from tocsin_cli import main
 from workflows import streaming

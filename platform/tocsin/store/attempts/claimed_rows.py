@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import Overlap, RunOrigin
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.async_connections import decode_json
-from tocsin.workflows.exact_json import task_from_text, task_with_body
+from tocsin.workflows.values.exact_json import task_from_text, task_with_body
 
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
 _REQUESTED = (RunOrigin.MANUAL, RunOrigin.RERUN)

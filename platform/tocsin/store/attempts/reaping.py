@@ -18,7 +18,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.policy import ExpiredLease, Recovery, decide_recovery, read_policy
 from tocsin.model.status import NOT_STOPPED, REPLACED_ERROR, Reason, Suspension
-from tocsin.model.task_kinds import OWN_QUEUES, WORKFLOW
+from tocsin.model.tasks.task_kinds import OWN_QUEUES, WORKFLOW
 from tocsin.store.attempts import sql
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.shards.arrays import array, key_arguments

@@ -77,7 +77,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     is_workflow_job: bool = False  # a workflow of a declared job: neither a started one nor a child
     is_sent: bool = False  # this attempt was sent before, and its target has not reported its start
     start_key: str | None = None  # see `store/workflows/starting`
-    first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/identity`
+    first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/engine/identity`
 
     @property
     def policy(self) -> RetryPolicy:

@@ -37,7 +37,7 @@ from tocsin.store.transitions import attempts
 from tocsin.store.workflows import sql as workflow_sql
 from tocsin.store.workflows import streams, task_writes
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history.events import Kind
 
 GENERIC_PLANS_SQL = settings_sql(GENERIC_PLANS, local=True)
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.

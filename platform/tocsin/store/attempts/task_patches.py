@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pydantic import ValidationError
 
 from tocsin.model.merge import overlay
-from tocsin.model.task import Task
+from tocsin.model.tasks.task import Task
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.shards.arrays import run_arguments
 from tocsin.store.shards.async_connections import Connection

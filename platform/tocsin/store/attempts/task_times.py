@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from tocsin.errors import ScheduleError
 from tocsin.ids import RunKey
+from tocsin.model.tasks.time_variables import ANY_NAME, fill_task
 from tocsin.model.template import PERIOD_NAMES, NoPeriodError
-from tocsin.model.time_variables import ANY_NAME, fill_task
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.async_connections import Connection

@@ -14,7 +14,7 @@ import psycopg
 from tocsin.config.queues import parse_queue
 from tocsin.model.served_teams import ServedTeams
 from tocsin.model.status import Tier
-from tocsin.model.task_kinds import APP_PREFIX
+from tocsin.model.tasks.task_kinds import APP_PREFIX
 
 # Index: celery_apps_pkey. Names are only added, since two releases of an app may run together.
 _REGISTER = """

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from tocsin import __version__
 from tocsin.errors import Problem
-from tocsin.model.time_variables import FIELDS, VARIABLE
+from tocsin.model.tasks.time_variables import FIELDS, VARIABLE
 from tocsin.schedules.keys import as_mapping
 
 if TYPE_CHECKING:  # workers do without SQLAlchemy

@@ -25,7 +25,7 @@ from sqlalchemy import Connection, and_, func, select, tuple_
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.jobs import JobRef, records, workflow_id_locks
 from tocsin.store.runs import requested_runs, sql
 from tocsin.store.runs.causes import cause_of

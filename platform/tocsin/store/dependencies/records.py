@@ -15,7 +15,7 @@ from psycopg import Connection
 from tocsin import schedules
 from tocsin.ids import RunKey
 from tocsin.model.status import FINAL
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.model.upstream import Obstacle, Period, last_time
 from tocsin.store.dependencies import sql
 from tocsin.store.run_sql import related_runs

@@ -20,7 +20,7 @@ from psycopg.types.json import Jsonb
 from tocsin import schedules
 from tocsin.ids import RunKey, partition_of_name, run_id
 from tocsin.model.job import After
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.model.upstream import Absence, Period, UpstreamState
 from tocsin.store.dependencies import records, sql
 from tocsin.store.run_sql.related_runs import key_at, read_runs

@@ -49,7 +49,7 @@ from tocsin.store.runs.cancellation import cancel_all, lock_run_triggers
 from tocsin.store.schema.tables import gaps, jobs, triggers, workflow_jobs
 from tocsin.store.shards.arrays import array, json_text
 from tocsin.store.shards.transactions import StaleReadError, driver
-from tocsin.workflows.exact_json import body_of
+from tocsin.workflows.values.exact_json import body_of
 
 # Index: triggers_job.
 _TRIGGERS = """

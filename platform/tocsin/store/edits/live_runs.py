@@ -18,7 +18,7 @@ import psycopg
 from tocsin.ids import partition_of
 from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.concurrency.sql import IS_ACTIVE
 from tocsin.store.edits import stopping
 from tocsin.store.jobs.next_trigger import has_overlap_policy
@@ -27,7 +27,7 @@ from tocsin.store.schema.live_runs import days_of_jobs
 from tocsin.store.shards.arrays import array, json_text
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.transitions.edits import ADMIT_AGAIN, EDITS, KEEP_TASKS, LOCKED_RUNS, RECALL
-from tocsin.workflows.exact_json import changed_body, task_with_body
+from tocsin.workflows.values.exact_json import changed_body, task_with_body
 
 # With a rate, permits enforce the job's `max`, so its active runs take the first ones.
 _REQUEST_PERMITS = f"""

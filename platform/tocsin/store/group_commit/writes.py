@@ -10,10 +10,10 @@ from typing import Any, ClassVar, NamedTuple
 
 import psycopg
 
-from tocsin import crash_points
 from tocsin.errors import TocsinError
 from tocsin.ids import RunKey
 from tocsin.model.job import JobDocument
+from tocsin.runtime import crash_points
 from tocsin.store.access import audit
 from tocsin.store.group_commit import sql
 from tocsin.store.jobs import Job
@@ -26,7 +26,7 @@ from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, exe
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.faults import NEEDS_NEW_CONNECTION, classify
 from tocsin.store.workflows.starting import direct_queue
-from tocsin.workflows.exact_json import with_text
+from tocsin.workflows.values.exact_json import with_text
 
 # A batch that meets a lock gives up soon, so that only the request that needs the lock waits for it.
 SETTINGS = {**GENERIC_PLANS, "lock_timeout": "200ms", "statement_timeout": "8s"}

@@ -38,7 +38,7 @@ from tocsin.store.jobs.records import Job, wake
 from tocsin.store.schema.tables import specs
 from tocsin.store.shards.arrays import json_text
 from tocsin.store.shards.transactions import database_now
-from tocsin.workflows.exact_json import changed_body
+from tocsin.workflows.values.exact_json import changed_body
 
 _MICROSECOND = timedelta(microseconds=1)
 

@@ -21,7 +21,7 @@ from sqlalchemy.dialects.postgresql import ARRAY
 
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin.store.jobs.records import Job, job_of, select_jobs
 from tocsin.store.schema.tables import jobs, workflow_jobs
 from tocsin.store.shards import ShardMap

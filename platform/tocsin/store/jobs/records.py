@@ -21,7 +21,7 @@ from tocsin.model.workflow_id import fix_for
 from tocsin.schedules import Schedule
 from tocsin.store.jobs.next_trigger import next_run_at
 from tocsin.store.schema.tables import jobs, triggers
-from tocsin.workflows.exact_json import task_with_body
+from tocsin.workflows.values.exact_json import task_with_body
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

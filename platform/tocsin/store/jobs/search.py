@@ -19,7 +19,7 @@ from sqlalchemy import Connection, Text, cast, exists, func, null, or_, select, 
 
 from tocsin.ids import partition_of
 from tocsin.model.status import TriggerKind
-from tocsin.model.task_kinds import JOB_KINDS
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin.store.jobs.listing import (
     IS_IMPLICIT,
     JobFilter,

@@ -17,7 +17,7 @@ from typing import Any
 from psycopg import Connection
 
 from tocsin.config.queues import own_kind, parse_queue
-from tocsin.model.task_kinds import OWN_QUEUES
+from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.schema.live_runs import WORKFLOW_STATE_SQL
 from tocsin.store.shards.connections import session_settings
 

@@ -1,6 +1,6 @@
 """SQL for the time limits of the run `r`. The step of a workflow has its definition in `own`."""
 
-from tocsin.model.task_kinds import TASK_KINDS
+from tocsin.model.tasks.task_kinds import TASK_KINDS
 
 _SECOND = "interval '1 second'"
 # The longest lease of an activity with heartbeats; NULL for other runs.

@@ -11,7 +11,7 @@ import psycopg
 from tocsin.config.queues import consumed
 from tocsin.model.job import DEFAULT_POOL
 from tocsin.model.status import Tier
-from tocsin.model.task_kinds import OWN_QUEUES, worker_command
+from tocsin.model.tasks.task_kinds import OWN_QUEUES, worker_command
 from tocsin.store.run_sql.routing import POOL
 
 _JOBS = 10_000  # number of newest jobs that are checked for the queues they use

@@ -17,7 +17,7 @@ from tocsin.ids import RunKey
 from tocsin.store.jobs import Job
 from tocsin.store.shards.arrays import run_arguments
 from tocsin.store.transitions import details
-from tocsin.workflows.exact_json import from_text
+from tocsin.workflows.values.exact_json import from_text
 
 Task = dict[str, Any]
 _CALL = ("name", "args", "kwargs", "context")

@@ -23,7 +23,7 @@ from tocsin.clock import to_micros
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import FINAL, Overlap, RunOrigin, TriggerKind
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.jobs import JobRef, records
 from tocsin.store.runs import earlier_starts, sql
 from tocsin.store.schema import days

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from tocsin.security.masking import Mask
-from tocsin.workflows.history import MAX_VALUE_BYTES
+from tocsin.workflows.history.events import MAX_VALUE_BYTES
 
 CONTENT_TYPE_CHARS = 200
 

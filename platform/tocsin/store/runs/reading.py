@@ -25,7 +25,7 @@ from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.account import LATE, Window, account_of
 from tocsin.model.status import FINAL, LIVE, REASONS_WITH_TRACEBACK, RunStatus, TriggerKind
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.schedules.evaluate import jitter_for
 from tocsin.store.run_sql.accounts import maintenance_since, maintenance_sql
 from tocsin.store.run_sql.held_runs import HELD_UNTIL, HELD_UNTIL_SQL

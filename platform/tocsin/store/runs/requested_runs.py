@@ -24,7 +24,7 @@ from psycopg import Connection
 
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.run_sql.related_runs import key_at
 from tocsin.store.runs import sql
 from tocsin.store.schema import days

@@ -28,7 +28,7 @@ from sqlalchemy import Connection, func, null, select, true, union_all
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.concurrency import queue
 from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.runs import reading, recent

@@ -15,7 +15,7 @@ from sqlalchemy import Connection, and_, select, text
 
 from tocsin.config.queues import consumed
 from tocsin.ids import RunKey
-from tocsin.model.task_kinds import OWN_QUEUES
+from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.concurrency.sql import queue_order
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import jobs, live_runs, partitions, runs

@@ -25,7 +25,7 @@ from tocsin.model.account import Window, account_of
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
 from tocsin.model.status import GapReason, Reason, RunOrigin, RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.jobs import Job
 from tocsin.store.jobs.idempotency import ANYBODY
 from tocsin.store.run_sql import accounts, related_runs

@@ -212,7 +212,9 @@ runs = Table(
     Column("kept_time", Instant),
     Column("release", Text),  # whose workers get this workflow or activity; NULL: any worker of its pool
     Column("is_pinned", Boolean),  # a worker of that release has accepted the workflow; NULL: no
-    Column("start_key", Text),  # hash of the request that has started this workflow; see `workflows/identity`
+    Column(
+        "start_key", Text
+    ),  # hash of the request that has started this workflow; see `workflows/engine/identity`
     Column(
         "suspension", Text
     ),  # a Suspension: why no worker executes the current attempt; NULL once it has ended
@@ -654,7 +656,7 @@ releases = Table(
     Column("name", Text, primary_key=True),
     Column("pools", ARRAY(Text), nullable=False),
     Column("functions", ARRAY(Text), nullable=False),  # of its workflows
-    Column("sources", ARRAY(Text), nullable=False),  # see `workflows/sources`
+    Column("sources", ARRAY(Text), nullable=False),  # see `workflows/team_code/sources`
     Column("created_at", Instant, nullable=False, server_default=NOW),
     Column("activated_at", Instant),  # when it was last made current
     Column("seen_at", Instant, nullable=False, server_default=NOW),

@@ -11,9 +11,9 @@ every running run with every key.
 """
 
 from tocsin.model.job import CatchUpPolicy
-from tocsin.model.polling import LAST_POLL_SECONDS
 from tocsin.model.status import REPLACED_ERROR
-from tocsin.model.task_kinds import sql_list
+from tocsin.model.tasks.polling import LAST_POLL_SECONDS
+from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
 from tocsin.store.run_sql.held_runs import hold_of

@@ -1,6 +1,6 @@
 """Statements that change a run and keep its status. Those of workers follow the rules of `attempts`."""
 
-from tocsin.model.task_kinds import OWN_QUEUES
+from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.routing import POOL
 

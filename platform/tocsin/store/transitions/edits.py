@@ -3,7 +3,7 @@
 Their days are those of `live_runs.days_of_jobs`.
 """
 
-from tocsin.model.task_kinds import sql_list
+from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.accounts import HAS_BEGUN
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL

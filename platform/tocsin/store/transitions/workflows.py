@@ -1,7 +1,7 @@
 """Statements that change the state of a workflow. `store/workflows/sql.py` explains the arguments of its tasks."""
 
 from tocsin.store.transitions.queueing import RECALL_PARTS
-from tocsin.workflows.history import STOPPED
+from tocsin.workflows.history.events import STOPPED
 
 # Index: runs_pkey of the scheduled days, workflow_inbox_pkey. Stores the workflow tasks of many workflows: appends to the
 # history, and removes read items from the inbox. The workflow then continues (`keep`), sleeps until its next timer, or ends.

@@ -15,8 +15,8 @@ from tocsin.store.run_sql.stuck import ServedQueues
 from tocsin.store.runs.manual import key_of
 from tocsin.store.workflows import lookup, waits
 from tocsin.store.workflows.messages import key_parameters
-from tocsin.workflows.exact_json import from_text, task_from_text, task_with_body
-from tocsin.workflows.history import Kind
+from tocsin.workflows.history.events import Kind
+from tocsin.workflows.values.exact_json import from_text, task_from_text, task_with_body
 
 MAX_PENDING = 10
 MAX_MESSAGES = 20

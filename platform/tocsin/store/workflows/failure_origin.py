@@ -10,7 +10,7 @@ from sqlalchemy import Connection, literal_column, select
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs
 from tocsin.store.workflows import timeline

@@ -32,8 +32,8 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions.details import WATCH_END
 from tocsin.store.workflows import lookup, messages, resets, sql, starting
 from tocsin.store.workflows.workflow_tasks import outcome_of
-from tocsin.workflows.history import STOPPED, Event, Kind
-from tocsin.workflows.start_request import StartBody, job_of
+from tocsin.workflows.history.events import STOPPED, Event, Kind
+from tocsin.workflows.requests.start_request import StartBody, job_of
 
 # Name of the workflow that links execute. Workers of earlier releases do not know it and pass the run on.
 LINK = "tocsin.link"
@@ -87,7 +87,7 @@ class Request:
     """Start of a link's workflow, and the unread items of the link."""
 
     start: StartBody
-    origin: str  # see `workflows/identity`
+    origin: str  # see `workflows/engine/identity`
     parent_id: str
     on_parent_end: str
     inbox: Sequence[Event]

@@ -17,9 +17,9 @@ from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.workflows import sql
 from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, TASK, WORKFLOW_ID, WORKFLOWS
 from tocsin.store.workflows.release_needs import arguments_of
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.exact_json import from_text
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.values.exact_json import from_text
 
 MAX_EVENTS, MAX_BYTES = 200, 32 * 1024  # of each workflow; the bytes are compressed ones
 _OF_TEAM = f"""{WORKFLOWS} AND j.namespace = %(namespace)s

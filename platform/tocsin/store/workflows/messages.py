@@ -29,10 +29,10 @@ from tocsin.store.shards.transactions import BusyError, StaleReadError, database
 from tocsin.store.transitions.workflows import PAUSE, RESUME
 from tocsin.store.workflows import ended, lookup, sql
 from tocsin.store.workflows.waiting import AwaitedEvent
-from tocsin.workflows import update_ids
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.exact_json import from_text, with_text
-from tocsin.workflows.history import MESSAGES, Event, Kind
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import MESSAGES, Event, Kind
+from tocsin.workflows.requests import update_ids
+from tocsin.workflows.values.exact_json import from_text, with_text
 
 _SEND = text("SELECT tell_workflow(:part, :job, :scheduled_at, :kind, :item, CAST(:data AS jsonb))")
 _PAUSE, _RESUME = text(PAUSE), text(RESUME)

@@ -12,7 +12,7 @@ from psycopg import Connection
 
 from tocsin.model.merge import overlay
 from tocsin.model.release import Releases, Values, Work
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.cluster.releases import Worker
 from tocsin.store.runs import backlog
 from tocsin.store.shards.day_ranges import scan

@@ -1,4 +1,4 @@
-"""Preparation of a repair: the script (`tocsin.workflows.repair`) is stored in the inbox of the run that has ended.
+"""Preparation of a repair: the script (`workflows/engine/repair`) is stored in the inbox of the run that has ended.
 
 The run that continues it takes the script from there, with the history before it and the unread messages
 (`sql.CONTINUE`). A child that was in progress, or whose failure is a cause, is prepared in the same way, and is
@@ -27,9 +27,10 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows import lookup, workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, table_key
 from tocsin.store.workflows.sql import repair_policy
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.exact_json import from_text, with_text
-from tocsin.workflows.history import (
+from tocsin.workflows.engine.identity import first_run_of
+from tocsin.workflows.engine.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import (
     BY_PARENT,
     ENDINGS,
     ENDS_OF_REQUESTS,
@@ -41,9 +42,8 @@ from tocsin.workflows.history import (
     deadline_in,
     without,
 )
-from tocsin.workflows.identity import first_run_of
 from tocsin.workflows.messages import listed_in
-from tocsin.workflows.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of
+from tocsin.workflows.values.exact_json import from_text, with_text
 
 _NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
 _INTERRUPTED = {
@@ -275,7 +275,7 @@ def _is_settled(request: _Request, first: int) -> bool:
 
 
 def _causes(steps: Sequence[_Step], ending: Event | None) -> _Causes:
-    """Return the causes of a failure; see `tocsin.workflows.causes`."""
+    """Return the causes of a failure; see `tocsin.workflows.event_loop.causes`."""
     causes = _Causes(withheld={n for n, step in enumerate(steps) if _is_cancel_by_parent(step.input)})
     if ending is None or ending.kind is not Kind.FAILED or ending.data.get("cut"):
         return causes

@@ -17,7 +17,7 @@ from sqlalchemy import Connection, select, text
 from tocsin.errors import ConflictError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
@@ -30,10 +30,10 @@ from tocsin.store.transitions import creation, details
 from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
 from tocsin.store.workflows.task_writes import continuation_arguments
-from tocsin.workflows.event_data import EventData, from_json
-from tocsin.workflows.exact_json import from_text
-from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, Event, Kind
+from tocsin.workflows.history.event_data import EventData, from_json
+from tocsin.workflows.history.events import ENDINGS, INPUTS, MESSAGES, Event, Kind
 from tocsin.workflows.messages import listed_in
+from tocsin.workflows.values.exact_json import from_text
 
 History = Sequence[tuple[int, Event]]  # events with their numbers
 

@@ -19,7 +19,7 @@ from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.defaults import known_extras
 from tocsin.model.job import JobDocument
 from tocsin.model.status import FINAL, Overlap, RunStatus
-from tocsin.model.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import JobRef, creation, sql, workflow_id_locks
@@ -30,9 +30,9 @@ from tocsin.store.shards.arrays import json_text, run_arguments
 from tocsin.store.shards.transactions import StaleReadError, database_now
 from tocsin.store.transitions import details
 from tocsin.store.workflows import lookup
-from tocsin.workflows import id_rules
-from tocsin.workflows.identity import hash_of
+from tocsin.workflows.engine.identity import hash_of
 from tocsin.workflows.keywords import IfEnded, IfRunning
+from tocsin.workflows.requests import id_rules
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,8 +19,8 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import creation, details, workflows
 from tocsin.store.workflows import sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
-from tocsin.workflows.exact_json import task_with_text, with_text
-from tocsin.workflows.history import GIVEN_UP, STOPPED, Kind
+from tocsin.workflows.history.events import GIVEN_UP, STOPPED, Kind
+from tocsin.workflows.values.exact_json import task_with_text, with_text
 
 _CHUNK_ITEMS = 100
 

@@ -22,7 +22,7 @@ from sqlalchemy import Connection, text
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.shards.transactions import driver
-from tocsin.workflows.history import MAX_STORED_NAMES
+from tocsin.workflows.history.events import MAX_STORED_NAMES
 
 PARTS = 200  # intervals in the overview
 MAX_GROUPS = 50

@@ -16,7 +16,7 @@ from tocsin.ids import RunKey, own_run
 from tocsin.model.cause import EXCEPTION_CLASS, NO_DETAIL
 from tocsin.model.policy import UNLIMITED_ATTEMPTS
 from tocsin.model.status import Reason, RunStatus
-from tocsin.model.task_kinds import APP_PREFIX
+from tocsin.model.tasks.task_kinds import APP_PREFIX
 from tocsin.store.run_sql import stuck
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
 from tocsin.store.run_sql.stuck import (

@@ -29,9 +29,9 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import END_CHANNEL, announce, notifications
 from tocsin.store.transitions import details
 from tocsin.store.workflows import sql
-from tocsin.workflows.event_data import from_json
-from tocsin.workflows.exact_json import from_text, with_text
-from tocsin.workflows.history import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event, Kind
+from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.events import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event, Kind
+from tocsin.workflows.values.exact_json import from_text, with_text
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history

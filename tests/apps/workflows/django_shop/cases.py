@@ -1,4 +1,4 @@
-"""Tests of a Django project with workflows, which `tests/platform/workflows/test_django_thread.py` runs."""
+"""Tests of a Django project with workflows, which `tests/platform/workflows/simulator/test_django_thread.py` runs."""
 
 import asyncio
 from contextlib import suppress

@@ -17,7 +17,7 @@ from tocsin.ids import own_run
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.attempts.results import append, finish
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryRequest, WorkflowTask, is_needed, read
-from tocsin.workflows.history import Event, Kind
+from tocsin.workflows.history.events import Event, Kind
 
 AT = datetime(2027, 1, 1, tzinfo=UTC)
 STARTED = Event(kind=Kind.STARTED, at=AT)

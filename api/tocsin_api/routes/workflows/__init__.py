@@ -1,0 +1,1 @@
+"""Routes of workflows and of the releases of their code."""

@@ -1,0 +1,1 @@
+"""Kinds of tasks: the fields of each kind, and the table of their differences."""

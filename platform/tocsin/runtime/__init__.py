@@ -1,0 +1,1 @@
+"""Parts that every server process needs: stop signals, cancellation and crash points."""

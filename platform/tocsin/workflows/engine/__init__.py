@@ -1,0 +1,1 @@
+"""Execution of one workflow, without input and output: decisions, replay, messages and repair."""

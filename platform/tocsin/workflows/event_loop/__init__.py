@@ -1,0 +1,1 @@
+"""Deterministic asyncio loop in which the code of a workflow runs."""

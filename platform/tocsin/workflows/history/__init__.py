@@ -1,0 +1,1 @@
+"""Stored form of a workflow: its events, their data, and the rules under which they were recorded."""

@@ -1,0 +1,1 @@
+"""Rules for starts and updates that the client, the API and the simulator share."""

@@ -1,0 +1,82 @@
+"""Signatures and resolved annotations of activities, workflows and the functions of messages."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from types import MethodType, SimpleNamespace
+from typing import Any, get_type_hints
+
+from tocsin.workflows.history.rules import chapter_rules
+
+UNRESOLVED_FIX = "define or import the name at the top level of the module, not under TYPE_CHECKING"
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    _OPTIONS = {"annotation_format": Format.FORWARDREF}  # an undefined name must not raise here
+else:
+    _OPTIONS: dict[str, Any] = {}
+
+
+@dataclass(slots=True, kw_only=True)
+class Signature:
+    """Parameters of one function with their types. The result has the name `return`."""
+
+    function_id: int
+    parameters: inspect.Signature
+    plain_count: int | None  # number of parameters if all are ordinary ones, whose arguments need no `bind`
+    resolved: dict[str, Any]
+    unresolved: dict[str, str]  # errors of the annotations that cannot be resolved
+    computes_defaults: bool | None = None  # cache of `data.computes_defaults`
+
+    @property
+    def types(self) -> dict[str, Any]:
+        """Annotations by name."""
+        return {} if self.unresolved and not chapter_rules.get().resolves_each_annotation else self.resolved
+
+
+def signature_of(function: Callable[..., Any]) -> Signature:
+    """Return the signature of a function, or of the function that it wraps.
+
+    It is cached in an attribute of the function, so a function that a workflow defines is freed with its signature.
+    The code object is not a valid key: all wrappers of a decorator share it, and so do closures.
+    """
+    if isinstance(function, MethodType):
+        owner, attribute = function.__func__, "_tocsin_method_signature"
+    else:
+        owner, attribute = function, "_tocsin_signature"
+    signature: Signature | None = getattr(owner, attribute, None)
+    if signature is None or signature.function_id != id(owner):  # `functools.wraps` copies attributes
+        signature = _inspect(function, id(owner))
+        if isinstance(attributes := getattr(owner, "__dict__", None), dict):
+            attributes[attribute] = signature
+    return signature
+
+
+def _inspect(function: Callable[..., Any], function_id: int) -> Signature:
+    signature = inspect.signature(function, **_OPTIONS)
+    parameters = signature.parameters.values()
+    annotations = {parameter.name: parameter.annotation for parameter in parameters}
+    annotations["return"] = signature.return_annotation
+    original = inspect.unwrap(function)
+    names, type_params = getattr(original, "__globals__", {}), getattr(original, "__type_params__", ())
+    resolved: dict[str, Any] = {}
+    unresolved = {}
+    for name, annotation in annotations.items():
+        if annotation is not signature.empty:
+            holder = SimpleNamespace(__annotations__={name: annotation}, __type_params__=type_params)
+            try:
+                resolved |= get_type_hints(holder, names, include_extras=True)
+            except Exception as error:  # an annotation can be any expression
+                unresolved[name] = str(error)
+    is_plain = all(parameter.kind is parameter.POSITIONAL_OR_KEYWORD for parameter in parameters)
+    return Signature(
+        function_id=function_id,
+        parameters=signature,
+        plain_count=len(parameters) if is_plain else None,
+        resolved=resolved,
+        unresolved=unresolved,
+    )
