@@ -29,7 +29,7 @@ from tocsin.config.queues import TASK_PREFIX, app_release, consumed, is_amqp, re
 from tocsin.config.settings import Settings, load
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Tier
-from tocsin.model.task_kinds import ACTIVITY, TASK_KINDS, WORKFLOW, slot_counts
+from tocsin.model.tasks.task_kinds import ACTIVITY, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
 from tocsin_tasks import runners
 from tocsin_tasks.execution.observer import Counters

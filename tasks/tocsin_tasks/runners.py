@@ -1,6 +1,6 @@
 """Runners of the kinds of tasks that this worker executes, and what they need before it consumes.
 
-Modules that only some workers need are imported in the functions. `tocsin.model.task_kinds` has queues and slots.
+Modules that only some workers need are imported in the functions. `model/tasks/task_kinds` has queues and slots.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from tocsin.config.settings import Settings
 from tocsin.library_versions import check_library_of
-from tocsin.model.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
+from tocsin.model.tasks.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext

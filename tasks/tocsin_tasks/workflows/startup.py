@@ -6,8 +6,9 @@ import logging
 from collections.abc import Sequence
 
 from tocsin.errors import InvalidError
-from tocsin.workflows import codec, definitions, loading
-from tocsin.workflows.checks import check, unresolved_annotations
+from tocsin.workflows import codec, definitions
+from tocsin.workflows.team_code import loading
+from tocsin.workflows.team_code.checks import check, unresolved_annotations
 
 logger = logging.getLogger(__name__)
 
