@@ -14,6 +14,7 @@ from starlette.responses import Response
 
 from tocsin import yaml_strict
 from tocsin.model.merge import merge_job
+from tocsin.model.tasks.task import MODELS
 from tocsin_api.console import job_documents
 from tocsin_api.console.api_client import RefusedError
 from tocsin_api.console.job_documents import brief, changed_lines, changes_in
@@ -21,20 +22,8 @@ from tocsin_api.console.job_pages import principal_and_job
 from tocsin_api.console.page import Page, Routes, in_thread
 
 PREVIEWED_TIMES = 5
-EXAMPLE_TASKS: dict[str, tuple[str, dict[str, Any]]] = {
-    "http": ("HTTP call", {"method": "POST", "url": "https://example.com/reports"}),
-    "celery": ("Celery task", {"name": "reports.build", "args": []}),
-    "function": ("Function", {"name": "shop.jobs.report"}),
-    "docker": ("Container", {"image": "example/reports:1", "command": ["build"]}),
-    "kubernetes": (
-        "Kubernetes Job",
-        {
-            "namespace": "reports",
-            "template": {"spec": {"containers": [{"name": "main", "image": "example/reports:1"}]}},
-        },
-    ),
-    "workflow": ("Workflow", {"name": "reports.build", "args": []}),
-}
+_EXAMPLES = sorted((model.example, kind) for kind, model in MODELS.items() if model.example)
+EXAMPLE_TASKS = {kind: example for example, kind in _EXAMPLES}
 
 
 def _text(fields: FormData) -> str:
@@ -62,10 +51,10 @@ async def new(page: Page) -> Response:
     """Render the editor of a new job. The action `preview` validates it, `save` creates it."""
     principal, fields = await page.api.get("/whoami"), await page.form()
     kind = page.request.query_params.get("kind", "")
-    kind = kind if kind in EXAMPLE_TASKS else "http"
+    kind = kind if kind in EXAMPLE_TASKS else next(iter(EXAMPLE_TASKS))
     schedule = {"cron": "0 6 * * *", "timeZone": page.clock.name}
     text = yaml_strict.dump(
-        {"name": "daily-report", "schedule": schedule, "task": {kind: EXAMPLE_TASKS[kind][1]}}
+        {"name": "daily-report", "schedule": schedule, "task": {kind: EXAMPLE_TASKS[kind].fields}}
     )
     preview, problem = None, None
     if page.request.method == "POST":

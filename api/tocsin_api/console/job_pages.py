@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from tocsin.ids import parse_job_id
 from tocsin.model.status import LIVE, PLANNED_GAPS, RunStatus
-from tocsin.model.tasks.target import describe_target
+from tocsin.model.tasks.task_kinds import describe_target
 from tocsin_api.console import job_charts
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.job_documents import as_yaml, describe_schedule

@@ -11,7 +11,7 @@ from starlette.datastructures import FormData
 from starlette.responses import PlainTextResponse, Response
 
 from tocsin.model.status import FINAL, RunStatus
-from tocsin.model.tasks.target import describe_target
+from tocsin.model.tasks.task_kinds import describe_target
 from tocsin_api.console import batch_actions, formats, job_documents, workflow_pages
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, Routes, in_thread

@@ -4,7 +4,7 @@
 merges it. The start of a workflow needs only `check_task`.
 
 The operator's policies are those of the API's own process. Workers check containers and addresses again before each
-call, with theirs. Of HTTP targets, only IP addresses and `localhost` are checked here; workers resolve host names.
+call, with theirs.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from tocsin.ids import partition_of_name
 from tocsin.model.backfill import again_command
 from tocsin.model.job import NAME_PATTERN, After, JobDocument
 from tocsin.model.job_advice import job_warnings
-from tocsin.model.notice import NoticeTask
 from tocsin.model.references import missing_references
 from tocsin.model.secret_reference import references
 from tocsin.model.status import Overlap
+from tocsin.model.tasks.task_model import Submission
 from tocsin.schedules.advice import warnings_for
 from tocsin.schedules.exclusions import excluded_at
 from tocsin.schedules.values import duration_text, instant_text
@@ -126,40 +126,9 @@ def _older_process(call: Call, feature: features.Feature, partition: int | None)
 
 def check_task(call: Call, doc: JobDocument) -> None:
     """Check a job's task without the database. Raises InvalidError, and ApiError for an exceeded quota."""
-    policy, task = call.settings.policy, doc.task
-    if task.docker is not None and (
-        problems := policy.docker.violations(task.docker, call.namespace, doc.owner)
-    ):
+    if problems := doc.task.model.refusals(Submission(call.settings, call.namespace, doc.owner, doc.pool)):
         raise InvalidError(problems)
-    if task.command is not None:
-        user = task.command.user  # a worker also knows aliases of root, and its own user
-        if problem := policy.commands.violation(
-            call.namespace, [doc.pool], user, is_privileged=user == "root"
-        ):
-            raise InvalidError([problem])
-    if task.kubernetes is not None:
-        own_namespace = call.settings.kubernetes_own_namespace
-        if problem := policy.kubernetes.violation(call.namespace, task.kubernetes.namespace, own_namespace):
-            raise InvalidError([problem])
-    if task.http is not None and (refusal := call.settings.egress.refused_url(task.http.url)):
-        detail, fix = refusal
-        raise invalid("#/task/http/url", "target_refused", detail, fix)
-    if task.notice is not None:
-        _check_recipients(call, task.notice)
     quotas.check_payload(call, doc)
-
-
-def _check_recipients(call: Call, task: NoticeTask) -> None:
-    """Refuse e-mail addresses that are not allowed, or that the model only accepts for stored channels."""
-    pointer = "#/task/notice/email"
-    for address in task.email or ():
-        if len(address) > 254 or not all(address.partition("@")[0].split(".")):
-            detail, fix = f"{address[:80]!r} is not a valid e-mail address", "write it like team@example.com"
-            raise invalid(pointer, "mail_address", detail, fix)
-    if refused := set(task.domains) - call.settings.allowed_mail_domains:
-        detail = f"mail to {', '.join(sorted(refused))} is not allowed"
-        fix = "use an address in an allowed domain, or ask the operator to add it to TOCSIN_MAIL_DOMAINS"
-        raise invalid(pointer, "mail_domain", detail, fix)
 
 
 def warnings_of(job: Job, conn: Connection, *, is_new: bool = False) -> list[Problem]:

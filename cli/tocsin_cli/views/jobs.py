@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin.errors import ScheduleError
 from tocsin.model.status import SERVER_FIELDS
-from tocsin.model.tasks.target import describe_target
+from tocsin.model.tasks.task_kinds import describe_target
 from tocsin_cli.views.emit import Cells, Item, Table
 from tocsin_cli.views.times import Clock
 

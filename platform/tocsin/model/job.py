@@ -32,7 +32,6 @@ from tocsin.model.retry_condition import Condition
 from tocsin.model.schedule_schema import SCHEDULE_SCHEMA
 from tocsin.model.status import SERVER_FIELDS, CatchUp, Overlap, Tier
 from tocsin.model.tasks.task import Task
-from tocsin.model.template import upstream_names, uses_previous_time
 from tocsin.model.workflow_id import fix_for
 from tocsin.model.workflow_limits import canonical, implied_limits, lists_limits, with_limits
 from tocsin.schedules.faults import faults_of
@@ -394,8 +393,7 @@ class JobDocument(Document):
                 "after forms a circle: {circle}",
                 {"circle": f"{self.name} → {self.name}", "at": "after", "fix": "remove the job itself"},
             )
-        body = self.task.http and (self.task.http.json_body, self.task.http.body)
-        if unknown := upstream_names(body) - upstream:
+        if unknown := self.task.model.upstream_jobs() - upstream:
             name = sorted(unknown)[0]
             raise PydanticCustomError(
                 "template_name",
@@ -407,7 +405,7 @@ class JobDocument(Document):
     @model_validator(mode="after")
     def _has_previous_times(self) -> JobDocument:
         repeats = self.schedule is not None and not isinstance(self.schedule, schedules.AtSchedule)
-        if not repeats and self.task.http and uses_previous_time(self.task.http.model_dump(mode="json")):
+        if not repeats and self.task.model.needs_previous_time():
             raise PydanticCustomError(
                 "template_name",
                 "previousTime and previousDate need a schedule that repeats",

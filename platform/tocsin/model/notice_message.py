@@ -11,8 +11,8 @@ from uuid import UUID
 
 from tocsin.ids import format_job_id, run_id
 from tocsin.model.escapes import without_escapes
-from tocsin.model.notice import NAMES
 from tocsin.model.secret_reference import fill_secrets
+from tocsin.model.tasks.notice_task import NAMES
 from tocsin.model.template import fill, map_texts
 
 MAX_NAMES = 20  # jobs named in a message

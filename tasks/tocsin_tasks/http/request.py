@@ -14,7 +14,7 @@ from urllib.parse import quote
 from tocsin import __version__, clock
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.tasks.http_credentials import ClientTls, HttpAuth
-from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.http_task import HttpTask
 from tocsin.model.template import fill, fill_body, fill_url, map_texts
 from tocsin.security.signature import HEADER, sign
 from tocsin.store.attempts.records import Claimed

@@ -27,8 +27,9 @@ from tocsin.model.policy import Failure, may_retry
 from tocsin.model.secret_reference import texts_with_braces
 from tocsin.model.status import Reason
 from tocsin.model.target_url import split_site
+from tocsin.model.tasks.http_task import HttpTask
 from tocsin.model.tasks.polling import Polling
-from tocsin.model.tasks.task import HttpTask, Task
+from tocsin.model.tasks.task import Task
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.claimed_rows import CACHED_TASK

@@ -18,10 +18,10 @@ from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import TocsinError
 from tocsin.model import notice_message as messages
-from tocsin.model.notice import NoticeTask
 from tocsin.model.notice_message import Notice
 from tocsin.model.secret_reference import fill_secrets
 from tocsin.model.status import Reason
+from tocsin.model.tasks.notice_task import NoticeTask
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, records

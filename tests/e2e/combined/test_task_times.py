@@ -11,7 +11,8 @@ import pytest
 from tests.e2e.combined.deployment import DAY, MINUTE, START, Deployment
 from tests.support.attempt import attempt
 from tocsin.client import payloads
-from tocsin.model.tasks.task import KINDS, HttpTask
+from tocsin.model.tasks.http_task import HttpTask
+from tocsin.model.tasks.task import KINDS
 from tocsin.model.tasks.time_variables import FIELDS, fill_task
 from tocsin.workflows.codec import Values
 from tocsin_tasks.http.request import Requests

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tocsin.model.notice import Quiet
 from tocsin.model.policy import RetryPolicy
-from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.http_task import HttpTask
+from tocsin.model.tasks.notice_task import Quiet
 
 TWO = "\N{FULLWIDTH DIGIT TWO}"
 

@@ -10,8 +10,8 @@ import pytest
 from pydantic_core import PydanticCustomError
 
 from tocsin import yaml_strict
-from tocsin.model.notice import NoticeTask
 from tocsin.model.secret_reference import fill_secrets, references
+from tocsin.model.tasks.notice_task import NoticeTask
 from tocsin.model.template import check_template, fill, variables
 from tocsin.store.jobs.listing import JobFilter
 from tocsin_api.routes.run_event_feed import _matcher

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tocsin.model.job import JobDocument
-from tocsin.model.notice import Quiet
+from tocsin.model.tasks.notice_task import Quiet
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from tests.support.blocked_hosts import REFUSED
 from tocsin.addresses import misspelled, special
 from tocsin.config.settings import load
 from tocsin.errors import InvalidError
-from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.http_task import HttpTask
 from tocsin.security.egress import LOOPBACK, Egress, parse_egress
 
 PUBLIC = (

@@ -23,7 +23,7 @@ from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
 from tocsin.model.problems import parse
 from tocsin.model.status import Reason
-from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.http_task import HttpTask
 from tocsin.security.egress import LOOPBACK
 from tocsin.store.secrets.reading import Secrets
 from tocsin_tasks.execution.outcome import (

@@ -11,7 +11,7 @@ from pydantic import ValidationError
 
 from tests.support.attempt import attempt
 from tocsin.model.target_url import split_site, url_fault
-from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.http_task import HttpTask
 from tocsin_tasks.http.request import Requests
 from tocsin_tasks.http.runner import parse_task
 from tocsin_tasks.http.target import target_of

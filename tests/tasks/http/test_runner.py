@@ -21,7 +21,7 @@ from tocsin.config.settings import Settings
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import retryable
 from tocsin.model.status import Reason
-from tocsin.model.tasks.task import HttpTask
+from tocsin.model.tasks.http_task import HttpTask
 from tocsin.security.egress import LOOPBACK
 from tocsin.security.signature import BadSignatureError, verify
 from tocsin.store.attempts.records import Claimed

@@ -9,7 +9,7 @@ import pytest
 from tests.support.platform import Platform
 from tocsin.errors import InvalidError
 from tocsin.model.problems import parse_job
-from tocsin.model.tasks.target import describe_target
+from tocsin.model.tasks.task_kinds import describe_target
 from tocsin_cli import main
 
 POD = {"spec": {"containers": [{"name": "main", "image": "close:1"}]}}

@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterator
 from typing import Any, Literal
 
 from pydantic import AwareDatetime, Field, JsonValue, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
-from tocsin.model.duration import Document, Seconds, Whole
+from tocsin.errors import Problem
+from tocsin.model.duration import Seconds, Whole
 from tocsin.model.secret_reference import refuse_references
+from tocsin.model.tasks.task_advice import no_effect, unreplaced_secrets
+from tocsin.model.tasks.task_model import Example, Fields, TaskModel
+from tocsin.model.workflow_limits import DEFAULTS
 
 TASK_NAME = re.compile(r"[A-Za-z_][\w.\-]{0,254}(?<![.\-])", re.ASCII)  # in a job's shorthand `task: NAME`
 _ANY_NAME = re.compile(r"(?!\s)[^\x00-\x1f\x7f]{1,255}(?<!\s)")  # Celery takes any text
@@ -59,6 +64,11 @@ def is_step_of_canvas(task: dict[str, Any]) -> bool:
     return "app" in task.get("celery", ())
 
 
+def is_of_beat(job: Fields) -> bool:
+    """Return whether a job was created from an entry of celery beat."""
+    return bool(job["labels"].get("source") == "beat")
+
+
 def job_of_entry(entry: str) -> str:
     """Return the job name for an entry in `beat_schedule`.
 
@@ -70,8 +80,10 @@ def job_of_entry(entry: str) -> str:
     return f"beat.{name}"
 
 
-class CeleryTask(Document):
+class CeleryTask(TaskModel):
     """Celery task, by name, with its arguments. By default the run ID is the task ID."""
+
+    example = Example(2, "Celery task", {"name": "reports.build", "args": []})
 
     name: str = Field(description="Name of the task.", examples=["billing.close_day"], max_length=255)
     args: tuple[JsonValue, ...] = Field((), max_length=1000, description="Positional arguments.")
@@ -167,3 +179,19 @@ class CeleryTask(Document):
                 )
         refuse_references(headers, "Celery messages", "let the task read the secret where it runs")
         return headers
+
+    @classmethod
+    def warnings(cls, job: Fields, task: Fields) -> Iterator[Problem]:
+        if is_of_beat(job):  # it has the options of its entry, with Celery's meaning
+            return
+        if bool(task["exchange"]) != bool(task["routingKey"]):
+            name, other = ("exchange", "routingKey") if task["exchange"] else ("routingKey", "exchange")
+            yield no_effect(f"task/celery/{name}", "alone if the queue has a direct exchange", f"add {other}")
+        route = {name: task[name] for name in ("name", "queue", "exchange", "routingKey")}
+        yield from unreplaced_secrets(route, "#/task/celery", "write the value itself")
+        if task["completion"] == "broker":
+            condition = "on the Celery task, because the run ends when its message is sent"
+            if job["concurrency"]["overlap"] != "allow":
+                yield no_effect("concurrency", condition, "set completion: callback in the task")
+            if job["timeoutSec"] != DEFAULTS["timeout"]:
+                yield no_effect("timeoutSec", condition, "set timeLimit or completion: callback in the task")

@@ -13,13 +13,14 @@ from tocsin.errors import Problem
 from tocsin.model.duration import Document, Flag, Seconds
 from tocsin.model.secret_reference import check_references, refuse_references
 from tocsin.model.tasks.environment import check_variables
+from tocsin.model.tasks.task_model import Submission, TaskModel
 
 USER_PATTERN = r"[A-Za-z_][A-Za-z0-9_.@-]{0,63}\$?"
 _MAX_CHARS = 30_000  # of one text; Linux allows 128 KiB for an argument or a variable
 Text = Annotated[str, Field(max_length=_MAX_CHARS)]
 
 
-class CommandTask(Document):
+class CommandTask(TaskModel):
     """Program or script. It succeeds with exit code 0 within the job's timeout."""
 
     run: tuple[Text, ...] | None = Field(
@@ -78,6 +79,12 @@ class CommandTask(Document):
             fix = "write run: [program, argument, …], or script: TEXT"
             raise PydanticCustomError("command_program", "a command needs either run or script", {"fix": fix})
         return self
+
+    def refusals(self, submission: Submission) -> list[Problem]:
+        policy: CommandPolicy = submission.settings.policy.commands
+        is_root = self.user == "root"  # a worker also knows aliases of root, and its own user
+        problem = policy.violation(submission.namespace, [submission.pool], self.user, is_privileged=is_root)
+        return [problem] if problem else []
 
 
 class CommandGrant(Document):

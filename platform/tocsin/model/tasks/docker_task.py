@@ -9,18 +9,22 @@ A size is a text such as `256Mi`, or a number of bytes. Responses use the larges
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from posixpath import normpath
 from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
+from tocsin.errors import Problem
 from tocsin.model.duration import Document, Flag, Seconds, Whole
 from tocsin.model.secret_reference import check_references, refuse_references
 from tocsin.model.tasks.environment import check_variables
 from tocsin.model.tasks.http_credentials import Reference
 from tocsin.model.tasks.http_credentials import Text as MayRefer
 from tocsin.model.tasks.image import MAX_LENGTH, parse_image
+from tocsin.model.tasks.task_advice import no_effect
+from tocsin.model.tasks.task_model import Example, Fields, Submission, TaskModel
 
 NOBODY = "65534:65534"
 MEBI = 1 << 20
@@ -188,8 +192,10 @@ class RegistryAuth(Document):
 Words = Annotated[tuple[Text, ...] | None, Field(max_length=256)]
 
 
-class DockerTask(Document):
+class DockerTask(TaskModel):
     """Container. It succeeds with exit code 0 within the job's timeout."""
+
+    example = Example(4, "Container", {"image": "example/reports:1", "command": ["build"]})
 
     image: str = Field(
         min_length=1,
@@ -322,3 +328,13 @@ class DockerTask(Document):
         if duplicate is not None:
             raise _error("docker_path_twice", "{path} is mounted twice", "keep one of them", path=duplicate)
         return self
+
+    def refusals(self, submission: Submission) -> list[Problem]:
+        return list(
+            submission.settings.policy.docker.violations(self, submission.namespace, submission.owner)
+        )
+
+    @classmethod
+    def warnings(cls, job: Fields, task: Fields) -> Iterator[Problem]:
+        if task["registryAuth"] and task["pull"] == "never":
+            yield no_effect("task/docker/registryAuth", "with pull: never", "remove one of them")

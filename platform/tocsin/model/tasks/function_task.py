@@ -6,12 +6,15 @@ from typing import Any
 
 from pydantic import Field, JsonValue, field_validator
 
-from tocsin.model.duration import Document, Seconds
+from tocsin.model.duration import Seconds
 from tocsin.model.secret_reference import check_references
+from tocsin.model.tasks.task_model import Example, TaskModel
 
 
-class FunctionTask(Document):
+class FunctionTask(TaskModel):
     """Function, by name, with its arguments. Each attempt is a process of its own."""
+
+    example = Example(3, "Function", {"name": "shop.jobs.report"})
 
     name: str = Field(
         description="`module.function` with `@job`, from a module in TOCSIN_FUNCTIONS of the workers.",

@@ -11,13 +11,23 @@ from pydantic_core import PydanticCustomError
 from tocsin.errors import Problem
 from tocsin.model.duration import Document, Flag, Seconds
 from tocsin.model.secret_reference import refuse_references
+from tocsin.model.tasks.task_model import Example, Submission, TaskModel
 
 _LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"  # RFC 1123
 _NAMES = {"namespace": re.compile(_LABEL), "cron_job": re.compile(rf"{_LABEL}(\.{_LABEL})*")}
 
 
-class KubernetesTask(Document):
+class KubernetesTask(TaskModel):
     """Kubernetes Job with one pod. It succeeds when its containers exit with code 0 within the job's timeout."""
+
+    example = Example(
+        5,
+        "Kubernetes Job",
+        {
+            "namespace": "reports",
+            "template": {"spec": {"containers": [{"name": "main", "image": "example/reports:1"}]}},
+        },
+    )
 
     namespace: str = Field(
         description="Namespace in the cluster, which the operator's policy must allow.", examples=["billing"]
@@ -57,6 +67,12 @@ class KubernetesTask(Document):
             context = {"fix": "write template: {spec: …}, or cronJob: NAME"}
             raise PydanticCustomError("kubernetes_source", "either template or cronJob is required", context)
         return self
+
+    def refusals(self, submission: Submission) -> list[Problem]:
+        policy: KubernetesPolicy = submission.settings.policy.kubernetes
+        own_namespace = submission.settings.kubernetes_own_namespace
+        problem = policy.violation(submission.namespace, self.namespace, own_namespace)
+        return [problem] if problem else []
 
 
 def _is_pod_template(template: dict[str, Any]) -> bool:

@@ -1,15 +1,47 @@
-"""Table of the kinds of tasks. Queues, slots, statements, advice and the scaler of the Helm chart derive from it."""
+"""Table of the kinds of tasks. Queues, slots, statements, advice and the scaler of the Helm chart derive from it.
+
+The table imports no model, because building the models would slow down the command line. See also `TaskModel`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+import shlex
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 WORKFLOW, ACTIVITY, COMMAND, FUNCTION = "workflow", "activity", "command", "function"
 KUBERNETES = "kubernetes"
 # Time for which an attempt waits for its pod to be deleted, or after its timeout for the API server.
 OVERTIME_SECONDS = 600
 APP_PREFIX = "celery:"  # see `queues.app_release`
+
+
+def _describe_name(task: Mapping[str, Any]) -> str:
+    return str(task.get("name", ""))
+
+
+def _describe_call(task: Mapping[str, Any]) -> str:
+    return f"{task.get('method', 'POST')} {task['url']}"
+
+
+def _describe_container(task: Mapping[str, Any]) -> str:
+    return shlex.join([task["image"], *(task.get("command") or ()), *(task.get("args") or ())])
+
+
+def _describe_command(task: Mapping[str, Any]) -> str:
+    return str(task.get("script") or shlex.join(task.get("run") or ()))
+
+
+def _describe_pod(task: Mapping[str, Any]) -> str:
+    if task.get("cronJob"):
+        return f"CronJob {task['namespace']}/{task['cronJob']}"
+    images = [str(container.get("image", "")) for container in task["template"]["spec"]["containers"]]
+    return f"{', '.join(images)} in {task['namespace']}"
+
+
+def _describe_channel(task: Mapping[str, Any]) -> str:
+    # The address of a webhook is a credential.
+    return ", ".join(task.get("email") or ()) or ("Slack" if task.get("slack") else "webhook")
 
 
 class TaskKind(NamedTuple):
@@ -37,40 +69,52 @@ class TaskKind(NamedTuple):
     )
     survives_worker: bool = False  # the death of its worker costs no attempt
     reads_job: bool = False  # its runner gets `Claimed.job`
+    has_http_status: bool = False  # it can fail with one
+    # JSON that the task passes on, and that is stored exactly: `args` and `kwargs`, or one field.
+    has_arguments: bool = False
+    body_field: str = ""
+    describe: Callable[[Mapping[str, Any]], str] = _describe_name  # one line for lists and pages
+    # Failures are grouped by the first of these fields that is set; without any, by the job's name.
+    target_fields: tuple[str, ...] = ("name",)
+    target_pattern: str = ""  # regular expression whose group is the part of that field that counts
 
 
 TASK_KINDS = {
     kind.name: kind
     for kind in (
-        TaskKind("http"),
+        TaskKind(
+            "http", has_http_status=True, body_field="json",
+            describe=_describe_call, target_fields=("url",), target_pattern="^[a-z]+://([^/?#]+)",
+        ),
         TaskKind(
             "docker", enabled_by="docker_url", variable="TOCSIN_DOCKER_URL", slots="docker_slots", scales_pods=False,
             time_fields=("command", "args", "env"), is_process=True, has_image=True, prints_output=True,
-            stop_grace=10, is_adopted=True,
+            stop_grace=10, is_adopted=True, describe=_describe_container, target_fields=("image",),
         ),
-        TaskKind("celery", time_fields=("args", "kwargs", "headers"), reads_job=True),
+        TaskKind("celery", time_fields=("args", "kwargs", "headers"), reads_job=True, has_arguments=True),
         TaskKind(
             WORKFLOW, enabled_by="workflow_modules", variable="TOCSIN_WORKFLOWS", slots="workflow_slots",
-            time_fields=("args", "kwargs", "context"), survives_worker=True,
+            time_fields=("args", "kwargs", "context"), survives_worker=True, has_arguments=True,
         ),
         TaskKind(
             ACTIVITY, enabled_by="workflow_modules", variable="TOCSIN_WORKFLOWS", slots="workflow_slots",
             in_jobs=False,
         ),
-        TaskKind("notice"),
+        TaskKind("notice", has_http_status=True, describe=_describe_channel),
         TaskKind(
             COMMAND, enabled_by="commands", slots="command_slots", scales_pods=False,
             time_fields=("run", "env", "stdin"),  # not `script`, because a shell parses it
-            is_process=True, prints_output=True, stop_grace=10,
+            is_process=True, prints_output=True, stop_grace=10, describe=_describe_command, target_fields=(),
         ),
         TaskKind(
             FUNCTION, enabled_by="function_modules", variable="TOCSIN_FUNCTIONS", slots="function_slots",
-            time_fields=("args", "kwargs"), is_process=True, stop_grace=10,
+            time_fields=("args", "kwargs"), is_process=True, stop_grace=10, has_arguments=True,
         ),
         TaskKind(
             KUBERNETES, enabled_by="kubernetes_url", variable="TOCSIN_KUBERNETES_URL", slots="kubernetes_slots",
             time_fields=("template",), is_process=True, has_image=True, prints_output=True,
             stop_grace=OVERTIME_SECONDS + 60, is_adopted=True, survives_worker=True,
+            describe=_describe_pod, target_fields=("cronJob", "template.spec.containers.0.image"),
         ),
     )
 }  # fmt: skip
@@ -86,6 +130,12 @@ def kinds_that(test: Callable[[TaskKind], object]) -> tuple[str, ...]:
 def sql_list(test: Callable[[TaskKind], object]) -> str:
     """Return the same names for `IN (…)`."""
     return ", ".join(f"'{name}'" for name in kinds_that(test))
+
+
+def describe_target(task: Mapping[str, Any]) -> str:
+    """Return the URL, program or function in the `task` of a job document, whose kind may be of a newer release."""
+    kind, fields = next(iter(task.items()))
+    return TASK_KINDS.get(kind, TaskKind(kind)).describe(fields)
 
 
 def slot_counts(settings: object) -> dict[str, int]:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated
 
 from pydantic import AfterValidator, Field, JsonValue
 from pydantic_core import PydanticCustomError
 
-from tocsin.model.duration import Document
-from tocsin.model.workflow_limits import Limit
+from tocsin.errors import Problem
+from tocsin.model.tasks.task_advice import no_effect, unreplaced_secrets
+from tocsin.model.tasks.task_model import Example, Fields, TaskModel
+from tocsin.model.workflow_limits import Limit, unused_values
 
 MAX_CONTEXT_ENTRIES, MAX_CONTEXT_NAME, MAX_CONTEXT_VALUE = 32, 63, 1024
 CONTEXT = (
@@ -32,8 +35,10 @@ def _check_sizes(context: dict[str, str]) -> dict[str, str]:
 Context = Annotated[dict[str, str], Field(max_length=MAX_CONTEXT_ENTRIES), AfterValidator(_check_sizes)]
 
 
-class WorkflowTask(Document):
+class WorkflowTask(TaskModel):
     """Workflow, by name, with its arguments. The run lasts as long as the workflow."""
+
+    example = Example(6, "Workflow", {"name": "reports.build", "args": []})
 
     name: str = Field(
         description="`module.function`, from a module in TOCSIN_WORKFLOWS of the workers.",
@@ -51,3 +56,14 @@ class WorkflowTask(Document):
         max_length=2,
         description="Options of the job that apply to the workflow. By default those that the job sets.",
     )
+
+    @classmethod
+    def warnings(cls, job: Fields, task: Fields) -> Iterator[Problem]:
+        for limit in unused_values(job):
+            path = "timeoutSec" if limit == "timeout" else "retryPolicy/maxAttempts"
+            yield no_effect(
+                path, "on the workflow as a whole", f"add {limit} to task.workflow.limits, or remove it"
+            )
+        yield from unreplaced_secrets(
+            task, "#/task/workflow", "let an activity read the secret where it runs"
+        )

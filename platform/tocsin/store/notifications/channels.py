@@ -10,7 +10,7 @@ from uuid import UUID
 from psycopg import Connection
 
 from tocsin.ids import RunKey, partition_of_name
-from tocsin.model.notice import Quiet
+from tocsin.model.tasks.notice_task import Quiet
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.transitions import creation

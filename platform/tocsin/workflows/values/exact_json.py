@@ -14,10 +14,13 @@ from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
+from tocsin.model.tasks.task_kinds import TASK_KINDS, kinds_that
+
 EXACT = "exact"
 _EXACT_HEADER = "tocsin-exact"  # of a workflow's Celery task, because older releases accept any header
 _OF_WORKFLOWS, _ARGUMENTS = ("activity", "workflow"), ("args", "kwargs")
-_OF_FUNCTIONS = ("workflow", "celery", "function")
+_WITH_ARGUMENTS = kinds_that(lambda kind: kind.has_arguments)
+_BODY_FIELDS = {name: kind.body_field for name, kind in TASK_KINDS.items() if kind.body_field}
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
 
 
@@ -60,10 +63,12 @@ def task_from_text(task: dict[str, Any]) -> dict[str, Any]:
 
 def body_of(task: dict[str, Any]) -> Any:
     """Return the JSON that a job's task passes on: the body of a request, or the arguments of a function."""
-    for kind in _OF_FUNCTIONS:
-        if kind in task:
-            return {name: task[kind][name] for name in _ARGUMENTS if name in task[kind]}
-    return task.get("http", {}).get("json")
+    for kind, fields in task.items():
+        if kind in _WITH_ARGUMENTS:
+            return {name: fields[name] for name in _ARGUMENTS if name in fields}
+        if kind in _BODY_FIELDS:
+            return fields.get(_BODY_FIELDS[kind])
+    return None
 
 
 def changed_body(task: dict[str, Any]) -> Any:
@@ -77,7 +82,8 @@ def task_with_body(task: dict[str, Any], body: Any) -> dict[str, Any]:
     if body is None:
         return task
     return {
-        kind: fields | (body if kind in _OF_FUNCTIONS else {"json": body}) for kind, fields in task.items()
+        kind: fields | ({_BODY_FIELDS[kind]: body} if kind in _BODY_FIELDS else body)
+        for kind, fields in task.items()
     }
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tocsin.config.settings import Settings
 from tocsin.model.tasks.task import KINDS
-from tocsin.model.tasks.task_kinds import JOB_KINDS, slot_counts, worker_command
+from tocsin.model.tasks.task_kinds import JOB_KINDS, describe_target, slot_counts, worker_command
 
 OPS = Path(__file__).parents[4] / "ops"
 
@@ -27,6 +27,11 @@ def test_settings_enable_kinds_with_their_slots() -> None:
 def test_worker_command_names_the_setting_of_the_kind() -> None:
     assert worker_command("http", "batch", "eu") == "tocsin worker --tier batch --pool eu"
     assert worker_command("activity", "batch", "eu").startswith("TOCSIN_WORKFLOWS=… tocsin worker")
+
+
+def test_kind_of_a_newer_release_is_described_by_its_name() -> None:
+    assert describe_target({"future": {"name": "report"}}) == "report"
+    assert describe_target({"future": {}}) == ""
 
 
 def test_chart_has_the_current_table() -> None:
