@@ -12,7 +12,7 @@ from tests.support.node_and_worker import World
 from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.model.status import Reason
 from tocsin.store.attempts import leases, results
-from tocsin.store.attempts.records import Ending, Lease, Result
+from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.history.events import Event, Kind
 
@@ -48,9 +48,15 @@ class Workflows(World):
     def attempt(self, key: RunKey, ending: Ending, **fields: Any) -> None:
         """Send the due runs, claim this one, and end its attempt."""
         self.fire()
-        attempt, kind = self.read(key, "attempt, task_kind")
-        lease = Lease(key=key, attempt=attempt, token=uuid4(), is_workflow=kind == "workflow")
-        assert as_worker(self.api.url, leases.claim, [lease], owner="w-1", lease=HOUR)
+        self.end(self.claim(key), ending, **fields)
+
+    def claim(self, key: RunKey) -> Lease:
+        """Claim a run that has been sent."""
+        lease = Lease(key=key, attempt=self.read(key, "attempt")[0], token=uuid4())
+        claimed: Claimed = as_worker(self.api.url, leases.claim, [lease], owner="w-1", lease=HOUR)[key]
+        return claimed.lease
+
+    def end(self, lease: Lease, ending: Ending, **fields: Any) -> None:
         result = Result(lease=lease, blocks_others=False, ending=ending, **fields)
         assert as_worker(self.api.url, results.finish, [result])
 

@@ -18,7 +18,7 @@ from tests.support.table import Table
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
-from tocsin.store.attempts import leases, results, workflow_facts
+from tocsin.store.attempts import leases, results, returned_steps, workflow_facts
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.runs.output import Output
 from tocsin.store.service_levels import sql as service_level_sql
@@ -234,7 +234,7 @@ def test_generic_plans_of_a_new_day_stay_good_when_it_fills(
     if analyzed_runs:
         table.conn.execute("ANALYZE runs")
     statements = (
-        attempts.CLAIM, leases.CLAIM_WORKFLOWS, workflow_facts.READ,
+        attempts.CLAIM, leases.CLAIM_WORKFLOWS, workflow_facts.READ, returned_steps.READ,
         queueing.SEND_NOTIFIED, workflows.STORE_TASKS, creation.START_CHILDREN, workflow_sql.APPEND,
         workflow_sql.INBOX, workflow_sql.HISTORY,
     )  # fmt: skip

@@ -159,6 +159,7 @@ class Result(Struct, frozen=True, kw_only=True):
     traceback: Any = None  # of `error`: a text, or the envelope of a codec
     http_status: int | None = None
     delay: timedelta = timedelta(0)
+    has_started: bool = True  # False: the run gets no start time; see `returned_steps`
     suspension: Suspension | None = None  # for RESUME and PASS_ON
     release: str | None = None  # whose workers get the run, for PASS_ON
     poll_url: str | None = None  # URL to poll, for POLL

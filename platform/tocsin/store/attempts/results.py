@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import FINAL, NOT_STOPPED, STATUSES, Reason, RunStatus
-from tocsin.store.attempts import sql
+from tocsin.store.attempts import returned_steps, sql
 from tocsin.store.attempts.leases import days_of, lease_arguments
 from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
@@ -43,7 +43,8 @@ GENERIC_PLANS_SQL = settings_sql(GENERIC_PLANS, local=True)
 # Maximum size in bytes of an output stored in the run's row; longer ones are stored separately.
 INLINE_OUTPUT = 1000
 _SOON = timedelta(seconds=1)
-_WRITES_MORE = frozenset({Ending.RETRY, Ending.RESUME, Ending.PASS_ON, Ending.POLL, Ending.FAILED})
+_CONTINUING = frozenset({Ending.RETRY, Ending.RESUME, Ending.PASS_ON, Ending.POLL})
+_WRITES_MORE = _CONTINUING | {Ending.FAILED}
 
 
 async def finish(conn: Connection, results: Sequence[Result]) -> dict[RunKey, RunStatus]:
@@ -158,7 +159,7 @@ async def _end(
     if decided:
         first.append(GENERIC_PLANS_SQL)
     async with transaction(conn, *first):
-        ended = await _finish(conn, results, late_blockers)
+        ended = await _finish(conn, await returned_steps.revise(conn, results), late_blockers)
         if changes := task_writes.run_changes(*_stored_tasks(decided, ended)):
             await conn.execute(CUSTOM_PLANS_SQL)
             for statement, arguments in changes:
@@ -277,7 +278,7 @@ def _ends_plainly(result: Result) -> bool:
     """Return whether only the run's own row is written."""
     output = result.output
     output_fits = output is None or (len(output.content) <= INLINE_OUTPUT and not output.truncated)
-    return output_fits and result.ending not in _WRITES_MORE
+    return output_fits and result.has_started and result.ending not in _WRITES_MORE
 
 
 def _common_arguments(results: Sequence[Result]) -> dict[str, Any]:
@@ -303,6 +304,9 @@ def _finish_arguments(results: Sequence[Result]) -> dict[str, Any]:
     outputs = [(n, r.output) for n, r in enumerate(results, start=1) if r.output is not None]
     return {
         **_common_arguments(results),
+        "endings": array([RunStatus.SCHEDULED if r.ending in _CONTINUING else r.ending for r in results]),
+        "next_attempts": array([r.lease.attempt + (r.ending is Ending.RETRY) for r in results]),
+        "started": [r.has_started for r in results],
         "delays": [r.delay for r in results],
         "poll_urls": [_text(r.poll_url) for r in results],
         "sent": [r.sent_secrets for r in results],

@@ -16,7 +16,6 @@ from tocsin.model.tasks.polling import LAST_POLL_SECONDS
 from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
-from tocsin.store.run_sql.held_runs import hold_of
 from tocsin.store.run_sql.routing import POOL
 from tocsin.store.transitions import previous_release
 
@@ -115,26 +114,20 @@ WHERE r.partition_id = e.partition_id AND r.job_id = e.job_id AND r.scheduled_at
 RETURNING e.n, r.status, r.limited AS has_overlap_policy
 """
 
-# Index: runs_pkey of the scheduled days. For endings that FINISH_ROW_ONLY does not cover. Cost: two probes and one new row version per
-# run; for a retry also one row in attempts and one in triggers, for a resumed attempt only the trigger; one row per output.
-# Outputs are joined by number (`n`), so that their bytes are neither sorted nor kept in a CTE. An activity whose first
-# attempt is passed on has not started. If its time limit for starting (`startBy`) expired meanwhile, it ends here. A run that was
-# returned because its workflow was paused is due immediately if the workflow has been resumed since the claim.
+# Index: runs_pkey of the scheduled days. For endings that FINISH_ROW_ONLY does not cover. Cost: two probes and one
+# new row version per run; for a retry also one row in attempts and one in triggers, for a resumed attempt only the
+# trigger; one row per output. Outputs are joined by number (`n`), so that their bytes are neither sorted nor kept in
+# a CTE. The caller has decided the status; only a cancel request, which may be newer, prevents a continuation.
 FINISH = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
-    SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.attempt_started_at, r.lease_owner, r.job_version, r.own,
-           a.n, a.ending, a.reason, a.error, a.http_status, a.delay, a.poll_url, a.sent, a.traceback::json, a.suspension, a.release,
-           CASE WHEN a.ending = 'poll' THEN coalesce(r.poll_until, r.deadline_at) END AS poll_until,
-           a.ending = 'pass_on' AND r.own IS NOT NULL AND r.task_kind <> 'workflow' AND r.attempt = 1 AS unbegun,
-           CASE WHEN a.ending NOT IN ('retry', 'resume', 'pass_on', 'poll') THEN a.ending WHEN r.cancel_requested THEN 'cancelled'
-                WHEN a.ending = 'pass_on' AND r.attempt = 1 AND (r.own ->> 'startBy')::timestamptz <= (SELECT now FROM clock) THEN 'cancelled'
-                ELSE 'scheduled' END AS status
+    SELECT a.*, r.attempt_started_at, r.lease_owner, r.job_version, r.own IS NULL AS is_of_job,
+           CASE WHEN a.ending = 'scheduled' AND r.cancel_requested THEN 'cancelled' ELSE a.ending END AS status
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[], %(endings)s::text[], %(reasons)s::text[], %(errors)s::text[],
-                %(http_statuses)s::int2[], %(delays)s::interval[], %(poll_urls)s::text[], %(sent)s::bytea[],
-                %(tracebacks)s::text[], %(suspensions)s::text[], %(releases)s::text[])
+                %(http_statuses)s::int2[], %(next_attempts)s::int4[], %(delays)s::interval[], %(started)s::bool[],
+                %(poll_urls)s::text[], %(sent)s::bytea[], %(tracebacks)s::text[], %(suspensions)s::text[], %(releases)s::text[])
          WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, ending, reason, error, http_status,
-                               delay, poll_url, sent, traceback, suspension, release, n)
+                               next_attempt, delay, has_started, poll_url, sent, traceback, suspension, release, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     WHERE ON_DAYS(r.scheduled_at) AND r.attempt = a.attempt AND r.lease_token = a.token
     ORDER BY r.partition_id, r.job_id, r.scheduled_at
@@ -143,17 +136,15 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
     INSERT INTO attempts (partition_id, job_id, scheduled_at, attempt, started_at, finished_at, lease_owner, http_status,
                           reason, error, traceback)
     SELECT partition_id, job_id, scheduled_at, attempt, attempt_started_at, c.now, lease_owner, http_status, reason, error,
-           traceback
-    FROM held, clock c WHERE status = 'scheduled' AND ending = 'retry' ON CONFLICT DO NOTHING
+           traceback::json
+    FROM held, clock c WHERE status = 'scheduled' AND next_attempt > attempt ON CONFLICT DO NOTHING
 ), trigger AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt, limited)
-    SELECT partition_id, CASE WHEN suspension = 'pause' AND ({hold_of("held")}) IS DISTINCT FROM 'pause'
-                              THEN c.now ELSE c.now + delay END,
-           job_id, scheduled_at, 'run', job_version, CASE ending WHEN 'retry' THEN attempt + 1 ELSE attempt END, false
+    SELECT partition_id, c.now + delay, job_id, scheduled_at, 'run', job_version, next_attempt, false
     FROM held, clock c WHERE status = 'scheduled'
 ), dead AS (
     INSERT INTO dead_runs (partition_id, job_id, scheduled_at, failed_at)
-    SELECT partition_id, job_id, scheduled_at, c.now FROM held, clock c WHERE status = 'failed' AND own IS NULL
+    SELECT partition_id, job_id, scheduled_at, c.now FROM held, clock c WHERE status = 'failed' AND is_of_job
     ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET failed_at = excluded.failed_at
 ), output AS (
     INSERT INTO run_outputs (partition_id, job_id, scheduled_at, attempt, content_type, size, truncated, content)
@@ -162,15 +153,17 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
                 %(out_content)s::bytea[]) AS o (n, content_type, size, truncated, content)
     JOIN held h ON h.n = o.n ON CONFLICT DO NOTHING
 )
-UPDATE runs r SET status = h.status, traceback = h.traceback, http_status = h.http_status,
+UPDATE runs r SET status = h.status, traceback = h.traceback::json, http_status = h.http_status,
        error = CASE WHEN {_IS_REPLACED} AND h.status = 'cancelled' THEN {_REPLACED} ELSE h.error END,
-       reason = CASE WHEN h.status <> 'cancelled' THEN h.reason WHEN h.unbegun AND NOT r.cancel_requested THEN 'schedule_to_start'
+       reason = CASE WHEN h.status <> 'cancelled' OR NOT r.cancel_requested THEN h.reason
                      WHEN {_IS_REPLACED} THEN r.reason ELSE 'cancelled' END,
-       started_at = CASE WHEN NOT h.unbegun THEN r.started_at END,
+       started_at = CASE WHEN h.has_started THEN r.started_at END,
        finished_at = CASE WHEN h.status <> 'scheduled' THEN c.now END,
        lease_owner = CASE WHEN h.status <> 'scheduled' THEN r.lease_owner END,
-       poll_url = h.poll_url, poll_until = h.poll_until, sent_secrets = h.sent, release = coalesce(h.release, r.release),
-       suspension = CASE WHEN h.status = 'scheduled' THEN h.suspension END, lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
+       poll_url = h.poll_url, poll_until = CASE WHEN h.poll_url IS NOT NULL THEN coalesce(r.poll_until, r.deadline_at) END,
+       sent_secrets = h.sent, release = coalesce(h.release, r.release),
+       suspension = CASE WHEN h.status = 'scheduled' THEN h.suspension END,
+       lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
   AND ON_DAYS(r.scheduled_at)
