@@ -42,7 +42,6 @@ from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import BodyTime, Query, WriteQuery
 from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
-from tocsin_api.routes.job_checks import check_features
 
 MAX_LISTED_TIMES = 1000  # scheduled times in a response
 _YEARS = range(1970, 9000)
@@ -147,7 +146,6 @@ def start(call: Call) -> ApiResponse:
     planned = _plan_view(plan, _missing_upstream(call, plan))
     if call.query_as(WriteQuery).dry_run:
         return as_json(planned)
-    check_features(call, {"from": True}, ref.partition)
 
     def work(conn: Connection) -> ApiResponse:
         backfill_id = records.create(conn, ref, plan.job, plan.request)

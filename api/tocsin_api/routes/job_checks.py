@@ -67,7 +67,7 @@ def check_fields(call: Call, ref: JobRef, fields: Mapping[str, Any]) -> None:
     for channel in channels_in(fields):
         _check_channel_name(channel)
     check_secrets(call, fields.get("task"))
-    check_features(call, fields, ref.partition)
+    _check_features(call, fields, ref.partition)
     if upstream := upstream_in(fields):
         name = ref.name or call.transaction(ref.partition, lambda conn: records.get(conn, ref)).name
         check_circle(call.settings.shards, call.namespace, name, upstream)
@@ -105,7 +105,7 @@ def upstream_in(fields: Mapping[str, Any]) -> Sequence[str]:
         return ()
 
 
-def check_features(call: Call, document: Any, partition: int) -> None:
+def _check_features(call: Call, document: Any, partition: int) -> None:
     """Refuse a job document or a patch with features that a live process does not know yet. Raises InvalidError."""
     if not isinstance(document, Mapping):
         return

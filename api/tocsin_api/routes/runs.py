@@ -40,7 +40,7 @@ from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import BodyTime, CommaList, Query, QueryInstant, WaitQuery
 from tocsin_api.http.request import KEY_PROBLEMS, REPLAYED, Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, encode, invalid, serialize
-from tocsin_api.routes.job_checks import check_features, check_secrets, check_task, excluded_now
+from tocsin_api.routes.job_checks import check_secrets, check_task, excluded_now
 from tocsin_api.routes.requested_times import changed_outcome, early_run, requested_time, retry_warnings
 
 _DAY = timedelta(days=1)
@@ -237,7 +237,7 @@ def start_run(call: Call) -> ApiResponse:
         raise invalid(
             "#/again", "again_without_time", "there is no time to run again", "name a day or a time"
         )
-    change = _task_change(call, call.body.task, ref.partition)
+    change = _task_change(call, call.body.task)
 
     def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, ref)
@@ -299,12 +299,11 @@ async def wait_after_change(
     return latest if latest.body else None
 
 
-def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> manual.TaskChange | None:
+def _task_change(call: Call, patch: dict[str, Any] | None) -> manual.TaskChange | None:
     """Return the change of the task of a new run; None without a patch."""
     if patch is None:
         return None
     check_secrets(call, patch)
-    check_features(call, {"retry": {"task": patch}}, partition)
 
     def change(document: dict[str, Any]) -> dict[str, Any]:
         job = parse_job(merge_job(document, {"task": patch}))
@@ -329,9 +328,7 @@ def _task_change(call: Call, patch: dict[str, Any] | None, partition: int) -> ma
 def retry(call: Call) -> ApiResponse:
     """POST /runs/{runId}/retry"""
     key, keeps_time = call.run, call.body.keep_time
-    change = _task_change(call, call.body.task, key.partition)
-    if keeps_time:
-        check_features(call, {"keepTime": True}, key.partition)
+    change = _task_change(call, call.body.task)
 
     def work(conn: Connection) -> ApiResponse:
         repeated = call.read_run(conn, key)

@@ -22,6 +22,7 @@ from tocsin import crash_points
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of_name
+from tocsin.store import earlier_releases
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import channels, events, records, recoveries
 from tocsin.store.notifications.channels import Channel, Delivery
@@ -79,8 +80,8 @@ class Notifier(PeriodicService):
         """Move the unread events of a team in one shard into its notices."""
         conn, home = self._connection(shard), home_of(team)
         identity = events.shard_identity(conn)
-        if read_to := records.read_by_time(self._connection(self._shards.shard_of(home)), team, identity):
-            events.delete_until(conn, team, read_to)
+        home_conn = self._connection(self._shards.shard_of(home))
+        earlier_releases.delete_read_events(conn, identity, team, home_conn=home_conn, home=home)
         if (batch := events.next_batch(conn, team)) is None:
             return
         new_events = events.of_batch(conn, team, batch)

@@ -218,9 +218,6 @@ def test_impossible_backfill_is_rejected(world: World) -> None:
     refused("backfill_exists", None, 409, **{"from": times[1].isoformat(), "to": times[2].isoformat()})
     path = f"/jobs/{world.job()}/backfills"
     refused("validation", "#", **{"from": at})
-    world.db.execute("UPDATE partitions SET owner_report = NULL")
-    path = f"/jobs/{hourly(world, 1)[0]}/backfills"
-    refused("validation", "#/from", **{"from": f"{world.now() - timedelta(days=2):%Y-%m-%d}"})
 
 
 def test_date_is_a_whole_day_of_the_jobs_zone(world: World) -> None:

@@ -90,18 +90,6 @@ def test_dialect_is_stored_translated_with_the_name_of_the_job(api: Api) -> None
     assert "dialect" not in schedules[0]
 
 
-def test_new_schedules_wait_for_the_end_of_an_upgrade(api: Api) -> None:
-    api.rows("UPDATE partitions SET owner = 'beat-1' RETURNING 1")  # as a node of the previous release does
-    body = {"name": "nightly", "task": {"http": {"url": "http://127.0.0.1:1/"}}}
-    for schedule in ({"cron": "0 9 * * *", "except": {"weekdays": "sat"}}, "0 9 LW * *", "0 9 L-3 * *"):
-        answer = api.http.post("/jobs", json={**body, "schedule": schedule})
-        (error,) = problem(answer, 422, "validation")["errors"]
-        assert (error["code"], error["fix"]) == ("previous_release", "finish the upgrade")
-        assert "beat-1 runs the previous release" in error["detail"]
-    api.job(schedule="0 9 L * wed")
-    problem(api.http.patch("/jobs/name:nightly", json={"schedule": "0 9 15W * *"}), 422, "validation")
-
-
 def test_patch_switches_between_one_expression_and_several(api: Api) -> None:
     path = f"/jobs/{api.job(schedule={'cron': '0 7 * * *', 'fold': 'both'})['jobId']}"
     for kind, value in (("any", ["0 7 * * *", "0 9 * * *"]), ("cron", "0 8 * * *")):

@@ -6,10 +6,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from psycopg.types.json import Jsonb
 from starlette.testclient import TestClient
 
 from tests.support.api import TASK, Api, problem
 from tocsin.config.settings import Settings
+from tocsin.store import earlier_releases
+from tocsin.store.cluster import features
 from tocsin.store.shards import connect, engine_for
 from tocsin_api.app import create_app
 
@@ -97,20 +100,17 @@ def test_address_is_refused_as_a_channel_but_a_stored_one_stays_readable(api: Ap
     ]
 
 
-def test_channel_is_refused_while_an_older_worker_lives(api: Api) -> None:
-    api.rows(
-        "INSERT INTO workers (worker_id, tiers, slots, expires_at) VALUES ('w-3', '{default}', 1, now() + interval '1 min')"
-        " RETURNING 1"
-    )
-    refused = problem(
-        api.http.post("/jobs", json={"name": "x", "task": SLACK}), 422, "validation", "#/task/notice"
-    )
-    assert refused["errors"][0]["detail"].startswith("worker w-3 runs the previous release")
-    api.job("plain")
-    problem(api.http.patch("/jobs/name:plain", json={"task": SLACK}), 422, "validation", "#/task/notice")
-    apply = {"jobs": [{"job": {"name": "x", "task": SLACK}}]}
-    problem(api.http.post("/jobs/apply", json=apply), 422, "validation", "#/jobs/0/job/task/notice")
-    api.rows("UPDATE workers SET features = '{notice}' RETURNING 1")
-    api.job("x", task=SLACK)
-    with_link = {"notice": {"webhook": "https://example.com/", "json": {"link": "{{ url }}"}}}
-    problem(api.http.patch("/jobs/name:x", json={"task": with_link}), 422, "validation", "#/task/notice/json")
+def test_output_event_is_refused_while_a_node_of_the_previous_release_lives(api: Api) -> None:
+    report = Jsonb({"node": "beat-1", "features": earlier_releases.FEATURE_NAMES})
+    api.rows("UPDATE partitions SET owner = 'beat-1', owner_report = %s RETURNING 1", report)
+    notify = {"to": ["alerts"], "on": ["output"]}
+    job = {"name": "x", "task": {"http": {"url": "http://127.0.0.1:1/"}}, "notify": notify}
+    (error,) = problem(api.http.post("/jobs", json=job), 422, "validation", "#/notify/on")["errors"]
+    assert (error["code"], error["fix"]) == ("previous_release", "finish the upgrade")
+    assert error["detail"].startswith("node beat-1 runs the previous release")
+    api.job("plain", notify="alerts")
+    problem(api.http.patch("/jobs/name:plain", json={"notify": notify}), 422, "validation", "#/notify/on")
+    apply = {"jobs": [{"job": job}]}
+    problem(api.http.post("/jobs/apply", json=apply), 422, "validation", "#/jobs/0/job/notify/on")
+    api.rows("UPDATE partitions SET owner_report = %s RETURNING 1", Jsonb(features.node_report("beat-1")))
+    api.job("x", notify=notify)

@@ -115,32 +115,6 @@ def test_relative_times_are_in_the_zone_of_the_job(api: Api) -> None:
     assert backfill.json()["times"][0]["nominalTime"] == expected
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("fields", "pointer"),
-    [
-        (
-            {"schedule": {"cron": "0 9 * * *", "except": {"holidays": ["US", "DE"]}}},
-            "#/schedule/except/holidays",
-        ),
-        ({"schedule": {"cron": "0 9 * * *", "except": {"dates": "12-24"}}}, "#/schedule/except/dates"),
-        ({"task": {"http": {**TASK["http"], "body": "{{ unshiftedDate }}"}}}, "#/task/http"),
-        ({"schedule": {"cron": "0 9 * * *", "except": {"holidays": ["us"], "dates": "2030-12-24"}}}, None),
-    ],
-)
-def test_new_values_wait_for_the_end_of_an_upgrade(
-    api: Api, fields: dict[str, Any], pointer: str | None
-) -> None:
-    api.rows(
-        """UPDATE partitions SET owner = 'old', owner_report = '{"node": "old", "features": ["schedule.except"]}'"""
-        " RETURNING 1"
-    )
-    errors = api.http.post("/jobs", json={"name": "a", "task": TASK, **fields}).json().get("errors", [])
-    assert [(error["pointer"], error["code"]) for error in errors] == (
-        [(pointer, "previous_release")] if pointer else []
-    )
-
-
 @pytest.mark.parametrize(
     ("field", "fix"),
     [

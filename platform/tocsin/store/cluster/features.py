@@ -4,7 +4,8 @@ Workers and nodes report the features that they know: a worker in its registrati
 takes, whichever coordinator it uses. A job that uses a feature is refused while a process lives that has not reported
 it, because that process may receive the job. Jobs without such features cost no query.
 
-To add a feature, add it to `FEATURES`.
+`FEATURES` lists only what the previous release lacks. Its API still asks for the names of its own list, so these are
+reported for one more release, from `earlier_releases.FEATURE_NAMES`.
 
 Weakness: a node that died owns its partitions until another one takes them, and counts as alive until then. API
 processes report nothing; an older one refuses to edit such a job, which it cannot read.
@@ -19,8 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from tocsin import __version__
 from tocsin.errors import Problem
-from tocsin.model.time_variables import FIELDS, VARIABLE
-from tocsin.schedules.keys import as_mapping
+from tocsin.store import earlier_releases
 
 if TYPE_CHECKING:  # workers do without SQLAlchemy
     from sqlalchemy import Connection
@@ -32,55 +32,12 @@ class Feature:
 
     name: str
     role: Literal["worker", "node"]  # the process that executes it
-    pointer: str  # field that uses the feature, such as `#/schedule/except`
+    pointer: str  # field that uses the feature, such as `#/notify/on`
     pattern: str = ""  # regular expression for values that use it; any value does if it is empty
 
 
-_PERIOD = "previousTime|previousDate|unshiftedDate"
-_HTTP_TIMES = {"http/url": r"\{\{", "http": r"\{\{\s*nominalLocalTime"}
-_YEARLY = r"(?<![0-9-])[0-9]{2}-[0-9]{2}(?![0-9-])"
 FEATURES: tuple[Feature, ...] = (
-    # An older node would send these runs to the queues of HTTP jobs.
-    *(
-        Feature(name=kind, role="node", pointer=f"#/task/{kind}")
-        for kind in ("command", "function", "kubernetes")
-    ),
-    Feature(name="notice", role="worker", pointer="#/task/notice"),
-    Feature(
-        name="notice.details",
-        role="worker",
-        pointer="#/task/notice/json",
-        pattern=r"\{\{\s*(title|error|scheduledAt|url)\b",
-    ),
     Feature(name="notify.output", role="node", pointer="#/notify/on", pattern="output"),
-    Feature(name="backfill", role="worker", pointer="#/from"),  # of the request that starts one
-    Feature(name="backfill", role="node", pointer="#/from"),
-    Feature(name="retry.task", role="worker", pointer="#/retry/task"),  # of the request that repeats a run
-    Feature(name="schedule.any", role="node", pointer="#/schedule/any"),
-    Feature(name="schedule.except", role="node", pointer="#/schedule/except"),
-    Feature(name="after", role="node", pointer="#/after"),
-    Feature(name="upstream", role="worker", pointer="#/after"),
-    Feature(
-        name="schedule.workdays", role="node", pointer="#/schedule/cron", pattern=r"(?i)\b(l|\d+)w\b|\bl-\d"
-    ),
-    # Nodes and workers both read schedules and tasks.
-    Feature(name="schedule.calendars", role="node", pointer="#/schedule/except/holidays", pattern=","),
-    Feature(name="schedule.calendars", role="worker", pointer="#/schedule/except/holidays", pattern=","),
-    Feature(name="schedule.yearly", role="node", pointer="#/schedule/except/dates", pattern=_YEARLY),
-    Feature(name="schedule.yearly", role="worker", pointer="#/schedule/except/dates", pattern=_YEARLY),
-    Feature(name="template.period", role="node", pointer="#/task/http", pattern=_PERIOD),
-    Feature(name="template.period", role="worker", pointer="#/task/http", pattern=_PERIOD),
-    Feature(name="template.period", role="worker", pointer="#/retry/task", pattern=_PERIOD),
-    Feature(name="retry.time", role="worker", pointer="#/keepTime"),  # of the request that repeats a run
-    *(
-        Feature(name="template.times", role="worker", pointer=f"{task}/{field}", pattern=pattern)
-        for task in ("#/task", "#/retry/task")
-        for field, pattern in (_HTTP_TIMES | dict.fromkeys(FIELDS, VARIABLE.pattern)).items()
-    ),
-    *(
-        Feature(name="template.times", role="node", pointer=f"#/task/{field}", pattern=pattern)
-        for field, pattern in _HTTP_TIMES.items()
-    ),
 )
 
 # Index: none; the table has one row per worker.
@@ -101,7 +58,7 @@ ORDER BY owner LIMIT 1
 
 def names() -> list[str]:
     """Return the names of the features that this release knows."""
-    return sorted({feature.name for feature in FEATURES})
+    return sorted({*earlier_releases.FEATURE_NAMES, *(feature.name for feature in FEATURES)})
 
 
 def node_report(node_id: str) -> dict[str, Any]:
@@ -111,8 +68,6 @@ def node_report(node_id: str) -> dict[str, Any]:
 
 def used(document: Mapping[str, Any]) -> list[Feature]:
     """Return the features that a job document, or a merge patch, uses."""
-    if isinstance(document.get("schedule"), str):
-        document = {**document, "schedule": as_mapping(document["schedule"])}
     return [feature for feature in FEATURES if _uses(_value_at(document, feature.pointer), feature.pattern)]
 
 

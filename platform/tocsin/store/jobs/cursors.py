@@ -13,21 +13,13 @@ import base64
 import binascii
 import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 from tocsin.errors import TocsinError
+from tocsin.store import earlier_releases
 
 _SUM = 8
 _MAX_LENGTH = 512
-_JOBS = ("owner", "name", "label", "paused", "list")
-_RUNS = ("status", "origin", "list")
-# Filters of the lists in earlier releases, with their names there.
-_RELEASED: tuple[dict[str, str], ...] = (
-    {name: name for name in _JOBS},
-    {name: name for name in (*_JOBS, "kind", "text", "from_", "to")},
-    {**{name: name for name in _RUNS}, "from_": "from", "to": "to"},
-    {name: name for name in (*_RUNS, "from_", "to")},
-)
 
 
 class BadCursorError(TocsinError):
@@ -50,9 +42,9 @@ def decode(cursor: str, filters: Mapping[str, object]) -> str:
         key = raw[_SUM:].decode()
     except (ValueError, binascii.Error):
         raise BadCursorError("this is not a valid cursor") from None
+    in_use = _set(filters)
     if raw[:_SUM] not in {
-        _sum(key, _set(filters)),
-        *(_sum(key, released) for released in _released(filters)),
+        _sum(key, form) for form in (in_use, *earlier_releases.cursor_filters(filters, in_use))
     }:
         raise BadCursorError("this cursor belongs to a list with other filters, or is damaged")
     return key
@@ -60,13 +52,6 @@ def decode(cursor: str, filters: Mapping[str, object]) -> str:
 
 def _set(filters: Mapping[str, object]) -> dict[str, object]:
     return {name: value for name, value in filters.items() if value not in (None, [], "")}
-
-
-def _released(filters: Mapping[str, object]) -> Iterator[dict[str, object]]:
-    """Yield the filters as earlier releases included them: all of the list, even unset ones."""
-    for names in _RELEASED:
-        if _set(filters).keys() <= {*names}:
-            yield {spelling: filters[name] for name, spelling in names.items() if name in filters}
 
 
 def _sum(key: str, filters: Mapping[str, object]) -> bytes:

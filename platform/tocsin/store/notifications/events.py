@@ -43,7 +43,6 @@ WITH unfinished AS MATERIALIZED (SELECT min(batch) AS batch FROM job_events WHER
 SELECT coalesce((SELECT batch FROM unfinished), (SELECT min(batch) FROM marked))
 """
 _DELETE_BATCH = f"DELETE FROM job_events WHERE {_OF_TEAM} AND batch = %(batch)s"
-_DELETE_UNTIL = f"DELETE FROM job_events WHERE {_OF_TEAM} AND created_at <= %(until)s"
 
 # The host, image or name that the task uses. Causes that lie in tocsin have none: they affect all jobs alike.
 _TARGET = f"""
@@ -200,11 +199,6 @@ def next_batch(conn: Connection, team: str) -> datetime | None:
 def delete_batch(conn: Connection, team: str, batch: datetime) -> None:
     """Delete the events of a batch that is in the notices."""
     conn.execute(_DELETE_BATCH, {"team": team, "batch": batch})
-
-
-def delete_until(conn: Connection, team: str, until: datetime) -> None:
-    """Delete the events that a node of 0.3.0 has read by their times."""
-    conn.execute(_DELETE_UNTIL, {"team": team, "until": until})
 
 
 def of_batch(conn: Connection, team: str, batch: datetime) -> list[Event]:

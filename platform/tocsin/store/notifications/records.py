@@ -83,10 +83,6 @@ INSERT INTO notice_cursors (partition_id, namespace, shard, read_to, batch)
 VALUES (%(home)s, %(team)s, %(shard)s, %(batch)s, %(batch)s)
 ON CONFLICT (partition_id, namespace, shard) DO UPDATE SET read_to = excluded.read_to, batch = excluded.batch
 """
-_READ_BY_TIME = """
-SELECT read_to FROM notice_cursors
-WHERE partition_id = %s AND namespace = %s AND shard = %s AND batch IS DISTINCT FROM read_to
-"""
 # Of any shard, since a move takes the marked events along.
 _HAS_BATCH = "SELECT FROM notice_cursors WHERE partition_id = %s AND namespace = %s AND batch = %s"
 
@@ -217,12 +213,6 @@ class Due:
     def key(self) -> dict[str, Any]:
         """Return the arguments that select the notice."""
         return {"home": self.home, "team": self.namespace, "channel": self.channel, "cause": self.cause}
-
-
-def read_by_time(conn: Connection, team: str, shard: UUID) -> datetime | None:
-    """Return the time up to which a node of 0.3.0 has read the shard's events, if it was the last to read them."""
-    row = conn.execute(_READ_BY_TIME, (home_of(team), team, shard)).fetchone()
-    return row[0] if row else None
 
 
 def add(

@@ -9,7 +9,6 @@ from tests.api.teams import OTHER_TEAM, TEAMS, colliding_name, other_team
 from tests.support.api import Api
 from tests.support.node_and_worker import MINUTE
 from tests.support.run_rows import run_of
-from tocsin.clock import now
 from tocsin.config.settings import Settings
 from tocsin.ids import format_job_id
 from tocsin.store.concurrency.permits import home_of
@@ -40,7 +39,6 @@ def test_events_and_channels_are_read_by_team(api: Api, settings: Settings) -> N
     batch = events.next_batch(api.db, "default")
     own_events = events.of_batch(api.db, "default", batch)
     events.delete_batch(api.db, "default", batch)
-    events.delete_until(api.db, "default", now() + timedelta(days=1))
     assert events.teams(api.db) == [OTHER_TEAM]
     assert [format_job_id(event.job_id) for event in own_events] == [own_id]
     assert [channels.get(api.db, team, channel) is not None for team in TEAMS] == [False, True]
@@ -48,8 +46,6 @@ def test_events_and_channels_are_read_by_team(api: Api, settings: Settings) -> N
 
 def test_notices_of_the_same_channel_and_cause_are_separate(api: Api) -> None:
     add_event(api, OTHER_TEAM)
-    api.db.execute("UPDATE notice_cursors SET batch = NULL")
-    assert [records.read_by_time(api.db, team, SHARD) for team in TEAMS] == [None, PAST]
     add_event(api, "default")
     assert api.rows("SELECT count(DISTINCT key) FROM notices") == [(2,)], (
         "receivers merge messages by their key"
