@@ -76,7 +76,7 @@ def test_patch_merges_and_takes_the_other_spelling(api: Api) -> None:
         "/jobs/name:nightly",
         json={
             "timeout": "20m",
-            "schedule": {"cron": "0 3 * * *"},
+            "schedule": {"cron": "7 3 * * *"},
             "description": None,
             "labels": {"a": None},
         },
@@ -86,7 +86,7 @@ def test_patch_merges_and_takes_the_other_spelling(api: Api) -> None:
     assert answer.status_code == 200, changed
     assert answer.headers["etag"] == '"2"'
     assert changed["timeoutSec"] == 1200
-    assert changed["schedule"]["cron"] == "0 3 * * *"
+    assert changed["schedule"]["cron"] == "7 3 * * *"
     assert changed["description"] == ""
     assert changed["labels"] == {"b": "2"}
     assert changed["nextRunAt"] != body["nextRunAt"]
