@@ -175,9 +175,7 @@ def apply_changes(
     return count, failures
 
 
-def _send(
-    client: Client, query: str, steps: list[Step], *, with_ids: bool = True
-) -> list[tuple[int, Failure | None]]:
+def _send(client: Client, query: str, steps: list[Step]) -> list[tuple[int, Failure | None]]:
     """Send changes in one request, or in several if it is too large. Returns the size and failure of each."""
     written = [step for step in steps if step.action is not Action.DELETE]
     body: dict[str, Any] = {
@@ -187,7 +185,7 @@ def _send(
         ],
         "remove": [step.name for step in steps if step.action is Action.DELETE],
     }
-    if with_ids and (ids := {step.name: step.job_id for step in steps if step.job_id}):
+    if ids := {step.name: step.job_id for step in steps if step.job_id}:
         body["jobIds"] = ids
     try:
         if len(steps) == 1 or len(json.dumps(body)) <= MAX_BYTES:
@@ -195,8 +193,6 @@ def _send(
             warn_about_runs(None if query else response)
             return [(len(steps), None)]
     except Failure as failure:
-        if "jobIds" in body and any(line.startswith("#/jobIds:") for line in failure.problems):
-            return _send(client, query, steps, with_ids=False)  # an API before 0.3.0
         if failure.code != "payload_too_large" or len(steps) == 1:
             failure.problems = tuple(
                 re.sub(r"^#/jobs/(\d+)/job", lambda match: f"{written[int(match[1])].name} #", line)

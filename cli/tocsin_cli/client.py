@@ -82,11 +82,8 @@ class Client:
         return self.server_now or now()
 
     def destination(self) -> str:
-        """Return the team and the server that receive changes; servers of old releases do not report the team."""
-        try:
-            return f"team {self.get('/whoami')['namespace']} at {self.url}"
-        except Failure:
-            return self.url
+        """Return the team and the server that receive changes."""
+        return f"team {self.get('/whoami')['namespace']} at {self.url}"
 
     def link(self, page: str = "") -> str:
         """Return the address of a page of the console, such as `runs/RUN`."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import islice
 
 from tocsin_cli.client import Client
-from tocsin_cli.failures import Failure, note
+from tocsin_cli.failures import note
 from tocsin_cli.terminal import confirm, interactive
 from tocsin_cli.views.counts import counted
 
@@ -35,12 +35,7 @@ def confirm_retry(client: Client, runs: Iterable[str], question: str | None = No
 def _preview(client: Client, runs: Iterable[str]) -> tuple[int, Counter[str]]:
     workflows, finished, remaining = 0, Counter[str](), iter(runs)
     while batch := list(islice(remaining, _BATCH)):
-        try:
-            preview = client.post("/runs/retry-preview", {"runs": batch})
-        except Failure as failure:
-            if failure.code not in ("not_found", "method_not_allowed"):
-                raise
-            break  # the server has the previous release
+        preview = client.post("/runs/retry-preview", {"runs": batch})
         workflows += preview["workflows"]
         finished.update(preview["finished"])
     return workflows, finished

@@ -286,16 +286,15 @@ def get(
     with Client(server, team=team) as client:
         run = _decode_output(client.get(_path(client, workflow)))
         description = _description(client, run["runId"])
-        if output is None and description is not None:
+        if output is None:
             link = client.link(f"runs/{run['runId']}")
             print_details(workflow_details(run, description, Clock(mode=time, now=client.now), link))
         else:
-            run |= {"description": description} if description else {}
-            show([run], client, output or Format.TABLE, time, single=True)
+            show([run | {"description": description}], client, output, time, single=True)
 
 
-def _description(client: Client, workflow: str) -> dict[str, Any] | None:
-    """Return the description with the values decrypted that the codec can read; None from an older server."""
+def _description(client: Client, workflow: str) -> dict[str, Any]:
+    """Return the description with the values decrypted that the codec can read."""
     from tocsin.errors import TocsinError
     from tocsin.workflows.codec import each
     from tocsin_cli.workflow_arguments import codec
@@ -306,12 +305,7 @@ def _description(client: Client, workflow: str) -> dict[str, Any] | None:
         except TocsinError:
             return value
 
-    try:
-        description = client.get(_path(client, workflow, "/description"))
-    except Failure as failure:
-        if failure.exit_code != ExitCode.NOT_FOUND:
-            raise
-        return None
+    description = client.get(_path(client, workflow, "/description"))
     call = each({name: description[name] for name in ("args", "kwargs")}, opened)
     lists = {name: [each(item, opened) for item in description[name]] for name in ("pending", "messages")}
     lists["pending"] = [

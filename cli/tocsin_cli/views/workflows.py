@@ -15,7 +15,7 @@ def status_of(run: Item, state: Item) -> str:
     """Return `waiting` or `running` for a live workflow, whatever the status of its run is."""
     if run["status"] not in LIVE:
         return "cancelled (terminated)" if state.get("terminated") else str(run["status"])
-    if state.get("paused") or run["reason"] == "paused":  # lists of earlier releases have only the reason
+    if state.get("paused") or run["reason"] == "paused":  # a pending child has only the reason
         return "paused"
     if run["reason"] == "limit" or (state.get("wakesAt") and not run["startedAt"]):
         return "waiting"

@@ -80,7 +80,6 @@ class AsyncClient:
         self.server = address.url
         self._patience, self._timeout, self._answered = patience, timeout, answered
         self._last_pool = AsyncPool(address, timeout)
-        self._can_wait_in_post = True  # until a server of an earlier release refuses it
 
     async def __aenter__(self) -> Self:
         return self
@@ -138,8 +137,6 @@ class AsyncClient:
             except httpx.HTTPError as error:
                 pause = patience.after(error, name)
             except RefusedError as error:
-                if path == "/workflows" and payloads.drop_refused_trace(body, error):
-                    return await self.request(method, path, body, params=params, headers=headers, waits=waits)
                 pause = patience.after_refusal(error)
             except TypeError as error:
                 if problem := wire.find_non_json(body):
@@ -720,10 +717,6 @@ class AsyncClient:
         requests = batches.start_requests(starts, options)
         bodies = [body for _, body in requests]
         results = await self._create_many("/workflows", "/workflows/batch", bodies)
-        untraced = [n for n, body in enumerate(bodies) if payloads.drop_refused_trace(body, results[n])]
-        repeated = await self._create_many("/workflows", "/workflows/batch", [bodies[n] for n in untraced])
-        for n, result in zip(untraced, repeated, strict=True):
-            results[n] = result
         for error in (item for item in results if isinstance(item, RefusedError)):
             use_python_names(error, payloads.start_names(options))
         return [
@@ -857,17 +850,10 @@ class AsyncClient:
     async def _post_and_wait(
         self, path: str, body: object, seconds: float, names: Mapping[str, str] | None = None
     ) -> Any:
-        """Send a POST whose response waits for the outcome. Servers of earlier releases respond without waiting."""
-        if self._can_wait_in_post:
-            try:
-                return await self._call(
-                    "POST", path, body, names, params={"waitSec": f"{seconds:.3f}"}, waits=seconds
-                )
-            except RefusedError as error:
-                if not any(item.get("pointer") == "?waitSec" for item in error.errors):
-                    raise
-                self._can_wait_in_post = False
-        return await self._call("POST", path, body, names)
+        """Send a POST whose response waits for the outcome."""
+        return await self._call(
+            "POST", path, body, names, params={"waitSec": f"{seconds:.3f}"}, waits=seconds
+        )
 
     async def _create_many(self, path: str, batch_path: str, bodies: Sequence[object]) -> list[Any]:
         """Return the response or the RefusedError for each body, as a POST to `path` would."""
@@ -886,7 +872,7 @@ class AsyncClient:
                     results.append(error)
                 elif error.status == 413:
                     size = (len(batch) + 1) // 2
-                elif error.status in (400, 404, 405, 422):  # an earlier release, or invalid JSON
+                elif error.status in (400, 404, 422):  # invalid JSON, or the test environment
                     size = 1
                 else:
                     results += [error] * len(batch)

@@ -12,7 +12,7 @@ from datetime import date, timedelta
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
-from tocsin.client.errors import ClientError, RefusedError
+from tocsin.client.errors import ClientError
 from tocsin.client.start_options import Message as Message
 from tocsin.config.variables import read_variable
 from tocsin.errors import TocsinError
@@ -209,18 +209,6 @@ def _with_trace(context: dict[str, str]) -> dict[str, str]:
     TraceContextTextMapPropagator().inject(trace)
     traced = {name: value for name, value in trace.items() if len(value) <= MAX_CONTEXT_VALUE} | context
     return traced if len(traced) <= MAX_CONTEXT_ENTRIES else context
-
-
-def drop_refused_trace(body: object, outcome: object) -> bool:
-    """Remove a context that has only a trace, if a server of an earlier release refused it; return whether it did."""
-    if not (isinstance(body, dict) and isinstance(outcome, RefusedError)):
-        return False
-    is_refused = any(item.get("pointer") == "#/context" for item in outcome.errors)
-    context = body.get("context")
-    if is_refused and isinstance(context, dict) and context.keys() <= {"traceparent", "tracestate"}:
-        del body["context"]
-        return True
-    return False
 
 
 def with_own_arguments(

@@ -80,7 +80,6 @@ class Client:
         self.server = address.url
         self._patience, self._timeout, self._answered = patience, timeout, answered
         self._last_pool = Pool(address, timeout)
-        self._can_wait_in_post = True  # until a server of an earlier release refuses it
 
     def __enter__(self) -> Self:
         return self
@@ -138,8 +137,6 @@ class Client:
             except httpx.HTTPError as error:
                 pause = patience.after(error, name)
             except RefusedError as error:
-                if path == "/workflows" and payloads.drop_refused_trace(body, error):
-                    return self.request(method, path, body, params=params, headers=headers, waits=waits)
                 pause = patience.after_refusal(error)
             except TypeError as error:
                 if problem := wire.find_non_json(body):
@@ -711,10 +708,6 @@ class Client:
         requests = batches.start_requests(starts, options)
         bodies = [body for _, body in requests]
         results = self._create_many("/workflows", "/workflows/batch", bodies)
-        untraced = [n for n, body in enumerate(bodies) if payloads.drop_refused_trace(body, results[n])]
-        repeated = self._create_many("/workflows", "/workflows/batch", [bodies[n] for n in untraced])
-        for n, result in zip(untraced, repeated, strict=True):
-            results[n] = result
         for error in (item for item in results if isinstance(item, RefusedError)):
             use_python_names(error, payloads.start_names(options))
         return [
@@ -840,17 +833,8 @@ class Client:
     def _post_and_wait(
         self, path: str, body: object, seconds: float, names: Mapping[str, str] | None = None
     ) -> Any:
-        """Send a POST whose response waits for the outcome. Servers of earlier releases respond without waiting."""
-        if self._can_wait_in_post:
-            try:
-                return self._call(
-                    "POST", path, body, names, params={"waitSec": f"{seconds:.3f}"}, waits=seconds
-                )
-            except RefusedError as error:
-                if not any(item.get("pointer") == "?waitSec" for item in error.errors):
-                    raise
-                self._can_wait_in_post = False
-        return self._call("POST", path, body, names)
+        """Send a POST whose response waits for the outcome."""
+        return self._call("POST", path, body, names, params={"waitSec": f"{seconds:.3f}"}, waits=seconds)
 
     def _create_many(self, path: str, batch_path: str, bodies: Sequence[object]) -> list[Any]:
         """Return the response or the RefusedError for each body, as a POST to `path` would."""
@@ -869,7 +853,7 @@ class Client:
                     results.append(error)
                 elif error.status == 413:
                     size = (len(batch) + 1) // 2
-                elif error.status in (400, 404, 405, 422):  # an earlier release, or invalid JSON
+                elif error.status in (400, 404, 422):  # invalid JSON, or the test environment
                     size = 1
                 else:
                     results += [error] * len(batch)

@@ -174,16 +174,6 @@ def test_request_over_the_body_limit_is_split(path: Path, api: ApiStub, cli: Cli
     assert [len(request.body["jobs"]) for request in api.sent("POST")] == [2, 1, 1]
 
 
-def test_ids_are_left_out_for_an_api_that_refuses_them(path: Path, api: ApiStub, cli: Cli) -> None:
-    api.answer("GET", "/jobs/name:nightly-close", 200, job())
-    unknown = {"pointer": "#/jobIds", "code": "unknown_field", "detail": "unknown field"}
-    api.answer("POST", "/jobs/apply", 422, problem("validation", "not valid", unknown))
-    api.answer("POST", "/jobs/apply", 200, {})
-    path.write_text(FILE)
-    assert cli("apply", "-f", str(path), "--yes", api=api).code == 0
-    assert ["jobIds" in request.body for request in api.sent("POST")] == [True, False]
-
-
 def with_kwargs(kwargs: dict[str, Any]) -> dict[str, Any]:
     return {"name": "pay", "task": {"celery": {"name": "shop.pay", "kwargs": kwargs}}}
 

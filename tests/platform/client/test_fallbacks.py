@@ -1,4 +1,4 @@
-"""Fallbacks for servers that have no batches and do not wait in a POST, and errors of a batch."""
+"""Batches that the server refuses, completely or in part."""
 
 from __future__ import annotations
 
@@ -26,20 +26,12 @@ def client(api: ApiStub) -> Iterator[Client]:
         yield client
 
 
-def test_jobs_are_created_one_by_one(api: ApiStub, client: Client) -> None:
-    api.answer("POST", "/jobs/bulk", 405, {"code": "method_not_allowed"})
+def test_jobs_of_an_invalid_batch_are_created_one_by_one(api: ApiStub, client: Client) -> None:
+    api.answer("POST", "/jobs/bulk", 422, {"code": "validation"})
     api.answer("POST", "/jobs", 409, {"code": "name_taken"})
     api.answer("POST", "/jobs", 201, JOB)
     refused, job = client.create_jobs([{"name": "b"}, {"name": "a"}])
     assert (refused.code, job.name) == ("name_taken", "a")
-
-
-def test_the_answer_is_read_in_a_second_request(api: ApiStub, client: Client) -> None:
-    api.answer("POST", "/workflows/w/query", 422, {"code": "validation", "errors": [{"pointer": "?waitSec"}]})
-    api.answer("POST", "/workflows/w/query", 202, {"runId": "r", "answerId": "1"})
-    api.answer("GET", "/workflows/r/answers/1", 200, {"come": True, "result": 7, "error": None})
-    assert [client.ask_workflow("w", "status"), client.ask_workflow("w", "status")] == [7, 7]
-    assert [request.query for request in api.sent("POST")][1:] == ["", ""]
 
 
 def test_a_batch_with_an_unavailable_shard_is_repeated_with_its_key(api: ApiStub, client: Client) -> None:

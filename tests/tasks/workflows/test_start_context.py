@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from opentelemetry import trace
 
-from tests.support import previous
 from tests.support.workflows import Shop
 from tocsin import workflow
 from tocsin.client import Client, RefusedError, payloads
@@ -89,14 +88,3 @@ def test_parameters_named_context_and_delay_stay_arguments() -> None:
     _, body = payloads.start_request(answer, (), {"context": "text", "delay": 5})
     assert body.keys() == {"workflow", "args", "kwargs"}
     assert [*body["args"], *body["kwargs"].values()] == ["text", 5]
-
-
-@pytest.mark.long
-def test_traced_program_starts_workflows_on_a_release_without_context(shop: Shop) -> None:
-    api = shop.platform.process("api", "--port", "0", **previous.unpack("24274eb"))
-    address = api.wait_for_line(r"api[_ ]ready (?:url=)?(http://\S+)")[1]
-    with Client(address) as client, trace.use_span(SPAN):
-        runs = [client.start_workflow("shop.pay"), *client.start_workflows([{"workflow": "shop.pay"}] * 2)]
-        assert len({run.run_id for run in runs}) == 3
-        with pytest.raises(RefusedError, match="context: unknown field context"):
-            client.start_workflow("shop.pay", context={"tenant": "7"})
