@@ -167,7 +167,7 @@ runs = Table(
     Column("attempt_started_at", Instant),
     Column("deadline_at", Instant),  # end of the attempt's timeout
     Column("finished_at", Instant),
-    # Worker of the attempt. A callback adds a prefix for 0.3.0; see `transitions/previous_release.py`.
+    # Worker of the attempt. A callback adds a prefix; see `transitions/previous_release.py`.
     Column("lease_owner", Text),
     Column("lease_token", UUID(as_uuid=True)),  # new for each claim; a result must match it
     Column("lease_expires_at", Instant),
@@ -248,12 +248,6 @@ runs = Table(
         postgresql_where=text(f"{WORKFLOW_STATE_SQL} IS NOT NULL"),
     ),
     Index("runs_late", "finished_at", postgresql_where=text(LATE_SQL)),
-    # Read by nodes of 0.3.0.
-    Index(
-        "runs_upstream",
-        "finished_at",
-        postgresql_where=text("status = 'skipped' AND reason IN ('upstream', 'replaced')"),
-    ),
     comment="One row for each scheduled time, manual start, workflow and activity, with its current attempt",
     postgresql_partition_by=_BY_DAY,
 )
@@ -445,7 +439,6 @@ gaps = Table(
     Column("spec_id", BigInteger),  # the schedule that named these times; NULL in gaps of older releases
     PrimaryKeyConstraint("partition_id", "job_id", "first_at"),
     Index("gaps_last", "last_at"),
-    Index("gaps_created", "created_at"),  # for nodes of 0.3.0
     Index("gaps_spec", "spec_id", postgresql_where=text("spec_id IS NOT NULL")),
     comment="Ranges of scheduled times that have no run",
 )
@@ -865,7 +858,6 @@ gate_queue = Table(
     Column("requested_at", Instant),  # gives the place in the queue; NULL: the scheduled time
     Column("due_at", Instant),  # start of the wait; NULL: the scheduled time
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
-    Index("gate_queue_order", "gate", "scheduled_at", "job_id"),  # read by nodes of 0.2.0
     Index(
         "gate_queue_requested", "gate", text("coalesce(requested_at, scheduled_at)"), "scheduled_at", "job_id"
     ),
@@ -957,7 +949,7 @@ notice_cursors = Table(
     *_texts("namespace"),
     Column("shard", UUID(as_uuid=True), nullable=False),
     Column("read_to", Instant, nullable=False),
-    # The last batch of `job_events`. It equals `read_to`, unless a node of 0.3.0 has read events since.
+    # The last batch of `job_events`. It equals `read_to`, unless a node up to 0.3.0 was the last to read events.
     Column("batch", Instant),
     PrimaryKeyConstraint("partition_id", "namespace", "shard"),
     comment="Up to which time the events of a team were read in each shard",

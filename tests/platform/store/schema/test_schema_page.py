@@ -25,13 +25,8 @@ def test_every_table_is_explained() -> None:
 @pytest.mark.slow
 def test_every_index_is_named_by_a_statement() -> None:
     indexes = {index.name for table in metadata.tables.values() for index in table.indexes}
-    assert indexes - schema_page.index_users().keys() == {
-        "gaps_created",
-        "gate_queue_order",
-        "runs_children",
-        "runs_upstream",
-        "workflow_jobs_newest",
-    }  # for older releases
+    unnamed = indexes - schema_page.index_users().keys()
+    assert unnamed == {"runs_children", "workflow_jobs_newest"}  # for API processes of 0.4.0
 
 
 def test_arrows_of_the_diagram_follow_the_keys() -> None:
