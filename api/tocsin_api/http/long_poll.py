@@ -1,8 +1,8 @@
 """Long polling for the end of a run, or for a workflow's answer or next item.
 
 Workers announce answers, and the ends of runs that were started on request. Everything else is found by one query
-per shard for all waiting requests: scheduled runs, runs that a node or another request has ended, the work of the
-previous release, and all events while notifications do not arrive, as behind a pooler.
+per shard for all waiting requests: scheduled runs, runs that a node or another request has ended, and all events
+while notifications do not arrive, as behind a pooler.
 """
 
 from __future__ import annotations

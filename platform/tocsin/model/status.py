@@ -77,7 +77,7 @@ class Suspension(StrEnum):
 
     CALLBACK = "callback"  # the run is `running`, and its target reports the result
     PAUSE = "pause"  # a worker has returned the activity or child, because its workflow is paused
-    DEPLOYMENT = "deployment"  # the activity's worker was stopped, and another one resumes the attempt
+    DEPLOYMENT = "deployment"  # the worker was stopped, and another one resumes the attempt
 
 
 # Cancellation, the reaper and the previous release replace the error of a run and leave its traceback.

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
-from tocsin.model.status import NOT_STOPPED, Reason
+from tocsin.model.status import NOT_STOPPED, Reason, Suspension
 from tocsin.model.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin_tasks.execution.attempts import Attempt, Stop
@@ -41,6 +41,7 @@ from tocsin_tasks.execution.outcome import (
     held,
     missed,
     passed_on,
+    suspended,
 )
 from tocsin_tasks.execution.run_store import RunStore
 from tocsin_tasks.execution.runner import Runner
@@ -62,7 +63,7 @@ class Dispatcher:
     def __init__(self, worker: WorkerContext, runners: Mapping[str, Runner]) -> None:
         """`runners` are by kind of task; see `tocsin_tasks.runners`."""
         self.runners = runners
-        self._secrets, self._pools = worker.secrets, worker.settings.pool_names
+        self._secrets = worker.secrets
         self._release, self._teams = worker.settings.release, worker.settings.served_teams
         self._poison_run = worker.poison_run
 
@@ -110,11 +111,6 @@ class Dispatcher:
             elif runner is None:
                 message = f"this worker cannot execute tasks of the kind {kind!r:.40}"
                 outcome = failed(Reason.BAD_TASK, message)
-            elif attempt.claimed.own_pool not in (None, *self._pools):
-                # Sent by a node of the previous release, which uses the pool of the workflow.
-                outcome = passed_on(
-                    attempt.claimed, f"this worker does not serve the pool {attempt.claimed.own_pool!r}"
-                )
             elif kind in (WORKFLOW, ACTIVITY) and attempt.claimed.release not in (None, self._release):
                 # Moved since its message was sent.
                 outcome = passed_on(attempt.claimed, f"it belongs to the release {attempt.claimed.release}")
@@ -176,9 +172,7 @@ def _result(attempt: Attempt, outcome: Outcome | None) -> Result | None:
         case Stop.LOST:
             return None
         case Stop.DRAIN if not attempt.has_effects:
-            return conclude(
-                attempt.claimed, Resume(error="the worker was stopped; another one resumes the attempt")
-            )
+            return conclude(attempt.claimed, suspended(Suspension.DEPLOYMENT, timedelta(0)))
         case Stop.DRAIN:
             given_up = failed(Reason.LEASE_EXPIRED, "the worker was stopped before the attempt ended")
             result = conclude(attempt.claimed, given_up, took)

@@ -22,7 +22,7 @@ from tocsin.workflows.next_attempt import TOO_LATE
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows import queries
 from tocsin_tasks.workflows.child_runs import sealed
-from tocsin_tasks.workflows.drafts import Draft, reproducible, requested, unrecorded
+from tocsin_tasks.workflows.drafts import Draft, requested, unrecorded
 from tocsin_tasks.workflows.limits import with_deadline, with_retry
 from tocsin_tasks.workflows.local_activities import LocalActivities
 from tocsin_tasks.workflows.pinning import Placement
@@ -112,13 +112,12 @@ class Advancer:
         lost = {
             event.seq: event for event in new.lost if workflow.awaits(event.seq) and event.seq not in requests
         }
-        begun = reproducible(events) if self._attempt.claimed.deaths else ()
         in_time = self._attempt.stopped is None and clock.monotonic() < self._local_until
         self._draft.child_runs += self._activities.reserve(
             [*requests.values(), *lost.values()],
             workflow,
             may_be_local=lambda seq: in_time and not workflow.ended and workflow.awaits(seq),
-            lost={*lost, *(event.seq for event in begun)},
+            lost=lost,
         )
 
     def _pass_on_if_possible(self, error: str) -> None:

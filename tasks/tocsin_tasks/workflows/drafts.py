@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from itertools import pairwise, takewhile
+from itertools import pairwise
 from operator import itemgetter
 from typing import Any
 
@@ -150,15 +150,3 @@ def requested(events: Sequence[Event]) -> dict[int, Event]:
         elif gives_up(event) or event.kind in ENDS_OF_REQUESTS.values():
             requests.pop(event.seq, None)
     return requests
-
-
-def reproducible(events: Sequence[Event]) -> list[Event]:
-    """Return the events that follow from the stored history alone, on which workers up to 0.2.0 act unstored."""
-    return list(
-        takewhile(
-            lambda event: (
-                event.kind is Kind.STARTED or (event.kind not in INPUTS and event.kind is not Kind.NOTED)
-            ),
-            events,
-        )
-    )

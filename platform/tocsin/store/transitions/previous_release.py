@@ -1,8 +1,8 @@
-"""How 0.3.0 stores a suspension, which it must still find while it runs next to this release.
+"""Second stored form of a suspension: a prefix of `lease_owner` for a callback, and two sentences in `error`.
 
-It does not know the column `suspension`. It reads a prefix of `lease_owner` for a callback, and compares `error` with
-two sentences. This release writes both forms and reads only the column. The trigger `previous_release` of `runs` sets
-the column when 0.3.0 writes a run. The next release can remove that trigger and this module.
+The trigger `previous_release` of `runs` derives the column `suspension` from this form, so statements write both.
+Workers of 0.4.0 need the trigger: when they drain, they write only the sentence. The prefix outlasts the trigger,
+because the function `tell_workflow` reads it and the API shows it in `attempts[].worker`.
 """
 
 from tocsin.model.status import Suspension
