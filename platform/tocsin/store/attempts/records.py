@@ -77,7 +77,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
     is_workflow_job: bool = False  # a workflow of a declared job: neither a started one nor a child
     is_sent: bool = False  # this attempt was sent before, and its target has not reported its start
     start_key: str | None = None  # see `store/workflows/starting`
-    first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/identity`
+    first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/engine/identity`
 
     @property
     def policy(self) -> RetryPolicy:
@@ -159,6 +159,7 @@ class Result(Struct, frozen=True, kw_only=True):
     traceback: Any = None  # of `error`: a text, or the envelope of a codec
     http_status: int | None = None
     delay: timedelta = timedelta(0)
+    has_started: bool = True  # False: the run gets no start time; see `returned_steps`
     suspension: Suspension | None = None  # for RESUME and PASS_ON
     release: str | None = None  # whose workers get the run, for PASS_ON
     poll_url: str | None = None  # URL to poll, for POLL
