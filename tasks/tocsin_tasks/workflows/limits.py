@@ -79,11 +79,6 @@ def until_retry(page: HistoryPage) -> WorkflowTask | None:
     )
 
 
-def earlier_cancellations(history: Sequence[Event]) -> list[Event]:
-    """Return the cancellations of a failed attempt for which a release up to 0.3.0 has planned another one."""
-    return [event for event in history if event.kind is Kind.CANCEL and "retryAt" in history[-1].data]
-
-
 def begin_again(history: Sequence[Event], claimed: Claimed) -> Event:
     """Return the first event of a new chapter with the same arguments, and the signal of the start."""
     now = clock.now()

@@ -13,6 +13,7 @@ from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import ENDINGS, REQUESTS, Event, Kind
+from tocsin_tasks import earlier_releases
 from tocsin_tasks.execution.outcome import (
     Outcome,
     WorkflowDecided,
@@ -21,7 +22,6 @@ from tocsin_tasks.execution.outcome import (
 from tocsin_tasks.workflows.limits import (
     begin_again,
     deadline,
-    earlier_cancellations,
     until_retry,
     with_deadline,
 )
@@ -117,7 +117,8 @@ class Restorer:
         first = begin_again(page.history, self._claimed)
         workflow = self._new(page.first + len(page.history) - 1, first)
         workflow.began = page.first  # keeps the chapter of the failed attempt
-        return workflow, NewInput([first, *earlier_cancellations(page.history), *page.inbox], page.queries)
+        cancellations = earlier_releases.cancellations_before_retry(page.history)
+        return workflow, NewInput([first, *cancellations, *page.inbox], page.queries)
 
     async def _before_repair(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         """Replay the copied part of the chapter that a script continues."""
@@ -175,19 +176,16 @@ def _workflow_id(claimed: Claimed) -> str:
 
 
 def _first_event(claimed: Claimed) -> Event:
-    """Return the first input.
-
-    Workers up to 0.2.0 start activities before they store anything, so a worker that follows a dead one produces the
-    same event. A workflow that was paused or passed on starts now.
-    """
+    """Return the first input. A workflow that was paused or passed on starts now."""
+    is_begun = earlier_releases.may_have_begun(claimed)  # then the event must be that of the dead worker
     task = claimed.task["workflow"]
     at: datetime = claimed.lease.key.scheduled_at + timedelta(seconds=claimed.lateness)
-    at = at if claimed.is_first or claimed.deaths else clock.now()
+    at = at if claimed.is_first or is_begun else clock.now()
     values = {"name": task["name"], "args": task.get("args", []), "kwargs": task.get("kwargs", {})}
     values |= {
         "workflowId": _workflow_id(claimed),
         **({"context": task["context"]} if task.get("context") else {}),
     }
     values["origin"] = task.get("origin") or claimed.start_key or str(claimed.lease.key)
-    values |= {"seed": str(claimed.lease.key), **({"begun": True} if claimed.deaths else {})}
+    values |= {"seed": str(claimed.lease.key), **({"begun": True} if is_begun else {})}
     return Event(kind=Kind.STARTED, at=at, data=from_json(values) | deadline(claimed, at))

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.tasks.execution.in_memory_worker import Run, Scene
-from tocsin.model.status import Reason, RunStatus
+from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution import finisher
@@ -136,6 +136,8 @@ async def test_attempt_that_is_stopped_before_its_start_is_not_executed(
         attempt.stop(stop)
         await scene.ended(*others)
     assert (attempt.called_at, [result.ending for result in last.results]) == (None, endings)
+    if stop is Stop.DRAIN:
+        assert last.last.suspension is Suspension.DEPLOYMENT
 
 
 async def _end_one_during_a_backlog(

@@ -6,7 +6,8 @@ from tests.platform.workflows.engine.test_identity import started
 from tests.support.attempt import SCHEDULED_AT, attempt
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin.workflows.history.events import Event, Kind
-from tocsin_tasks.workflows.limits import begin_again, earlier_cancellations, with_retry
+from tocsin_tasks.earlier_releases import cancellations_before_retry
+from tocsin_tasks.workflows.limits import begin_again, with_retry
 
 CLAIMED = attempt({"workflow": {"name": "shop.order", "limits": ["maxAttempts"]}})
 CANCEL = Event(kind=Kind.CANCEL, at=SCHEDULED_AT)
@@ -21,8 +22,8 @@ def test_cancellation_behind_the_failure_prevents_the_retry() -> None:
 
 def test_planned_retry_keeps_the_cancellation_unlike_a_manual_one() -> None:
     planned = with_retry(WorkflowTask(history=0, events=(FAILED,)), CLAIMED, started()[0]).events
-    assert earlier_cancellations([CANCEL, *planned]) == [CANCEL]
-    assert earlier_cancellations([CANCEL, FAILED]) == []
+    assert cancellations_before_retry([CANCEL, *planned]) == [CANCEL]
+    assert cancellations_before_retry([CANCEL, FAILED]) == []
 
 
 def test_numbers_continue_after_a_chapter_without_requests() -> None:
