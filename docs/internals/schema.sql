@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0066. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0067. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -128,8 +128,7 @@ CREATE TABLE runs (
     attempt_started_at timestamptz,
     deadline_at timestamptz,  -- end of the attempt's timeout
     finished_at timestamptz,
-    -- Worker of the attempt. A callback adds a prefix for 0.3.0; see `transitions/previous_release.py`.
-    lease_owner text,
+    lease_owner text,  -- Worker of the attempt. A callback adds a prefix; see `transitions/previous_release.py`.
     lease_token uuid,  -- new for each claim; a result must match it
     lease_expires_at timestamptz,
     http_status smallint,
@@ -205,8 +204,6 @@ CREATE INDEX runs_recent ON runs USING brin (scheduled_at) WITH (pages_per_range
 CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) = 'succeeded';
 -- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (_RESETTABLE).
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
--- Read by nodes of 0.3.0.
-CREATE INDEX runs_upstream ON runs (finished_at) WHERE status = 'skipped' AND (reason = ANY (ARRAY['upstream', 'replaced']));
 -- For store/run_sql/stuck.py (workflows_sql, notify); store/schema/live_runs.py (WORKFLOW_STATE_SQL);
 -- store/workflows/listing.py (WorkflowFilter, _Search); store/workflows/listing_sql.py (of_state);
 -- store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_UNBEGUN, _LOCK_UNBEGUN);
@@ -423,8 +420,6 @@ CREATE TABLE gaps (
     spec_id bigint,  -- the schedule that named these times; NULL in gaps of older releases
     PRIMARY KEY (partition_id, job_id, first_at)
 );
--- for nodes of 0.3.0
-CREATE INDEX gaps_created ON gaps (created_at);
 -- For store/scheduled_times/calendar.py (_missed); store/schema/old_rows.py (RULES).
 CREATE INDEX gaps_last ON gaps (last_at);
 -- For store/schema/old_rows.py (RULES).
@@ -848,8 +843,6 @@ CREATE TABLE gate_queue (
     due_at timestamptz,  -- start of the wait; NULL: the scheduled time
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
--- read by nodes of 0.2.0
-CREATE INDEX gate_queue_order ON gate_queue (gate, scheduled_at, job_id);
 -- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
 -- store/runs/summary.py; store/runs/wait_causes.py (_SHARED).
 CREATE INDEX gate_queue_requested ON gate_queue (gate, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
@@ -930,7 +923,7 @@ CREATE TABLE job_events (
     batch timestamptz,  -- when a node began to read it; NULL: not yet
     PRIMARY KEY (partition_id, job_id, scheduled_at, source, created_at)
 );
--- For store/notifications/events.py (_TEAMS, _NEXT_BATCH).
+-- For store/earlier_releases.py (_DELETE_UNTIL); store/notifications/events.py (_TEAMS, _NEXT_BATCH).
 CREATE INDEX job_events_team ON job_events (namespace, batch);
 
 -- Up to which time the events of a team were read in each shard.
@@ -939,7 +932,7 @@ CREATE TABLE notice_cursors (
     namespace text NOT NULL,
     shard uuid NOT NULL,
     read_to timestamptz NOT NULL,
-    -- The last batch of `job_events`. It equals `read_to`, unless a node of 0.3.0 has read events since.
+    -- The last batch of `job_events`. It equals `read_to`, unless a node up to 0.3.0 was the last to read events.
     batch timestamptz,
     PRIMARY KEY (partition_id, namespace, shard)
 );
