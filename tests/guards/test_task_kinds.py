@@ -58,7 +58,8 @@ EXCEPTIONS = {
         "platform/tocsin/model/references.py",
     },
 }
-FEATURES = "store/cluster/features.py"  # lists what the previous release lacks
+# These files list what the previous release has and lacks.
+RELEASE_LISTS = ("store/earlier_releases.py", "store/cluster/features.py")
 
 _KIND_IN_TEXT = re.compile(r"(?:\btask[/,]|task_kind = '|'task' -> ')(\w+)")
 
@@ -106,7 +107,9 @@ def named_kinds(source: str) -> set[str]:
 def is_shared(path: str) -> bool:
     """Return whether a source file serves all kinds."""
     is_own = OWN_CODE.search(NAMESAKES.sub("", path))
-    return not is_own and not path.endswith((*TABLES, FEATURES)) and FREE_FOLDERS.isdisjoint(path.split("/"))
+    return (
+        not is_own and not path.endswith(TABLES + RELEASE_LISTS) and FREE_FOLDERS.isdisjoint(path.split("/"))
+    )
 
 
 def test_only_the_listed_shared_files_name_a_kind() -> None:
