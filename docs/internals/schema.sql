@@ -128,7 +128,7 @@ CREATE TABLE runs (
     attempt_started_at timestamptz,
     deadline_at timestamptz,  -- end of the attempt's timeout
     finished_at timestamptz,
-    lease_owner text,  -- Worker of the attempt. A callback adds a prefix; see `transitions/previous_release.py`.
+    lease_owner text,  -- Worker of the attempt. A callback adds a prefix; see `store/earlier_releases.py`.
     lease_token uuid,  -- new for each claim; a result must match it
     lease_expires_at timestamptz,
     http_status smallint,

@@ -7,7 +7,7 @@ import re
 
 from tests.guards.sources import PACKAGES, all_modules, nodes_of, shown
 from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE, NOT_SENT
-from tocsin.store.transitions import previous_release
+from tocsin.store import earlier_releases
 
 _SENTENCE = re.compile(r"[A-Za-z]+ [A-Za-z]")
 # Errors of other programs that have no code of their own, and a command.
@@ -46,7 +46,7 @@ def test_guard_detects_a_sentence() -> None:
 
 def test_sentences_that_identify_stored_rows_are_unchanged() -> None:
     """Released versions have written them without a code, and still write them during an upgrade."""
-    assert previous_release.ERRORS == {
+    assert earlier_releases.SUSPENSION_ERRORS == {
         "pause": "its workflow is paused",
         "deployment": "the worker was stopped; another one resumes the attempt",
     }

@@ -1,12 +1,14 @@
 """Support for the live processes of 0.4.0, and for the rows and cursors that earlier releases have left.
 
-Each part names the release that it serves. The stored forms of a suspension are in `transitions/previous_release.py`.
+Each part names the release that it serves.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
+
+from tocsin.model.status import Suspension
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -19,6 +21,17 @@ FEATURE_NAMES = (
     "schedule.any", "schedule.calendars", "schedule.except", "schedule.workdays", "schedule.yearly",
     "template.period", "template.times", "upstream",
 )  # fmt: skip
+
+# Second stored form of a suspension: a prefix of `lease_owner` for a callback, and two sentences in `error`. The
+# trigger `previous_release` of `runs` derives the column `suspension` from it, because a draining worker of 0.4.0
+# writes only the sentence. The function `tell_workflow` reads the prefix, and `attempts[].worker` shows it.
+CALLBACK_OWNER = (
+    "CASE WHEN r.suspension = 'callback' THEN r.lease_owner ELSE 'callback:' || r.lease_owner END"
+)
+SUSPENSION_ERRORS = {
+    Suspension.PAUSE: "its workflow is paused",
+    Suspension.DEPLOYMENT: "the worker was stopped; another one resumes the attempt",
+}
 
 # Index: notice_cursors_pkey. Since 0.4.0, nodes store the same time in `batch` and `read_to`.
 _READ_BY_TIME = """

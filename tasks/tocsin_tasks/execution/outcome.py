@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason, Suspension
+from tocsin.store import earlier_releases
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.runs.output import Output, oversize_error
-from tocsin.store.transitions import previous_release
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 
 ERROR_CHARS = 500
@@ -122,7 +122,9 @@ def held(claimed: Claimed) -> Resume:
 
 def suspended(suspension: Suspension, delay: timedelta, *, begun: bool = True) -> Resume:
     """Return an attempt that is interrupted as intended, so that it does not count as stuck."""
-    return Resume(error=previous_release.ERRORS[suspension], delay=delay, begun=begun, suspension=suspension)
+    return Resume(
+        error=earlier_releases.SUSPENSION_ERRORS[suspension], delay=delay, begun=begun, suspension=suspension
+    )
 
 
 def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:

@@ -59,7 +59,6 @@ def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
         deaths=row.deaths or 0,
         is_poison=row.attempt_age is None,
         passed_on_seconds=row.attempt_age or 0.0,
-        own_pool=own.get("pool"),
         pool=own.get("pool") or row.pool,
         release=row.release,
         is_pinned=bool(row.is_pinned),

@@ -51,7 +51,6 @@ class Claimed(Struct, frozen=True, kw_only=True):
     deaths: int = 0  # workers lost during this workflow task
     is_poison: bool = False  # poison run: its workers have died
     passed_on_seconds: float = 0.0  # since the first worker passed this attempt on
-    own_pool: str | None = None  # pool that an activity or child workflow requests
     pool: str = "default"  # that executes the run
     release: str | None = None  # whose workers must execute this workflow or activity
     is_pinned: bool = False  # one of them has accepted the workflow

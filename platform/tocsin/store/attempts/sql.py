@@ -79,7 +79,7 @@ FROM (
 ) r, LATERAL (SELECT * FROM jobs j WHERE j.partition_id = r.partition_id AND j.job_id = r.job_id LIMIT 1) j
 """
 
-# Index: triggers_pkey, jobs_pkey. A resume leaves out locked triggers, and a resume by 0.3.0 all of them.
+# Index: triggers_pkey, jobs_pkey. A resume leaves out locked triggers.
 LEFT_HELD = f"""
 SELECT t.job_id, t.scheduled_at FROM triggers t JOIN jobs j USING (partition_id, job_id)
 WHERE t.partition_id = ANY(%s::int2[]) AND t.fire_at = {HELD_UNTIL_SQL} AND t.kind = 'run' AND NOT j.paused

@@ -167,7 +167,7 @@ runs = Table(
     Column("attempt_started_at", Instant),
     Column("deadline_at", Instant),  # end of the attempt's timeout
     Column("finished_at", Instant),
-    # Worker of the attempt. A callback adds a prefix; see `transitions/previous_release.py`.
+    # Worker of the attempt. A callback adds a prefix; see `store/earlier_releases.py`.
     Column("lease_owner", Text),
     Column("lease_token", UUID(as_uuid=True)),  # new for each claim; a result must match it
     Column("lease_expires_at", Instant),

@@ -14,10 +14,10 @@ from tocsin.model.job import CatchUpPolicy
 from tocsin.model.status import REPLACED_ERROR
 from tocsin.model.tasks.polling import LAST_POLL_SECONDS
 from tocsin.model.tasks.task_kinds import sql_list
+from tocsin.store import earlier_releases
 from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
 from tocsin.store.run_sql.routing import POOL
-from tocsin.store.transitions import previous_release
 
 # Whether a newer run has asked the running run `r` to end (`cancellation.REPLACE`), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
@@ -84,7 +84,7 @@ WITH held AS MATERIALIZED (
     ORDER BY partition_id, job_id, scheduled_at
 )
 UPDATE runs r SET lease_expires_at = r.deadline_at, http_status = h.http_status, sent_secrets = h.sent,
-       suspension = 'callback', lease_owner = {previous_release.CALLBACK_OWNER}
+       suspension = 'callback', lease_owner = {earlier_releases.CALLBACK_OWNER}
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = h.attempt AND r.lease_token = h.token
@@ -267,7 +267,7 @@ RETURNING r.job_id, r.scheduled_at
 TARGET_STATE = f"""
 UPDATE runs r SET status = 'running', lease_token = %(token)s, sent_token = NULL, sent_attempt = NULL,
        begun_attempt = CASE WHEN %(has_begun)s THEN r.attempt END, progress_note = coalesce(%(note)s, r.progress_note),
-       suspension = 'callback', lease_owner = {previous_release.CALLBACK_OWNER}, reason = NULL, error = NULL,
+       suspension = 'callback', lease_owner = {earlier_releases.CALLBACK_OWNER}, reason = NULL, error = NULL,
        (deadline_at, lease_expires_at) = (SELECT until, until FROM least(
            clock_timestamp() + %(delay)s + {time_limits.timeout("j")}, r.started_at + {time_limits.total("j")}) until)
 FROM jobs j

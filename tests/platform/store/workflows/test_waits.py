@@ -15,9 +15,9 @@ from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
 from tocsin.model.status import Suspension
 from tocsin.store.cluster import workers
+from tocsin.store.earlier_releases import SUSPENSION_ERRORS
 from tocsin.store.run_sql import stuck
 from tocsin.store.runs import backlog
-from tocsin.store.transitions.previous_release import ERRORS
 from tocsin.store.workflows import listing, waits
 
 NO_WORKER = "no worker serves pool gpu (tier default) for "
@@ -141,7 +141,7 @@ def test_activity_that_a_deployment_interrupts_is_not_stuck(world: Workflows) ->
     world.request(world.start("order"), activity())
     world.fire()
     for error, expected in (
-        (ERRORS[Suspension.DEPLOYMENT], []),
+        (SUSPENSION_ERRORS[Suspension.DEPLOYMENT], []),
         ("this worker lacks the activity", ["order"]),
     ):
         world.db.execute(

@@ -15,7 +15,7 @@ _CHECKS = {
     "runs_lease": "(lease_token IS NOT NULL) = (status = 'running')",
     "runs_suspension": "suspension IN ('callback', 'pause', 'deployment')",
 }
-# How 0.3.0 stores a suspension; see `store/transitions/previous_release.py`.
+# How 0.3.0 stores a suspension; see `store/earlier_releases.py`.
 _OLD_SUSPENSION = """CASE WHEN {0}status = 'running' AND starts_with({0}lease_owner, 'callback:') THEN 'callback'
     WHEN {0}reason = 'handed_over' AND {0}finished_at IS NULL THEN CASE {0}error
         WHEN 'its workflow is paused' THEN 'pause'
