@@ -42,6 +42,11 @@ _ERRORS = _of(client, " ".join(name for name in client.__all__ if name.endswith(
 _INTERNAL = {
     f"{kind}.{field}" for kind in ("Workflow", "Activity") for field in ("options", "decimals", "module")
 }
+_IMPORTS = {
+    "Tests of workflows": [
+        "`testing` is the module `tocsin.workflows.testing`. `Environment` is in `tocsin.testing`."
+    ]
+}
 SECTIONS = {
     "Client": _CLIENT,
     "Workflows": _of(tocsin, "workflow activity durable")
@@ -166,6 +171,7 @@ def render() -> str:
     for title, names in SECTIONS.items():
         parts += [
             f"## {title}",
+            *_IMPORTS.get(title, ()),
             *(part for name, value in names.items() for part in _entry(name, value) if part),
         ]
     source = inspect.getsource(start_options) + inspect.getsource(asynchronous)

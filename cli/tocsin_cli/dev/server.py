@@ -19,6 +19,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -156,10 +157,9 @@ class DevServer:
                 self._console.step("loading the demo data")
                 demo.load(client, self._stores.postgres.url, target)
         seconds = monotonic() - begin
-        names = ("TOCSIN_DATABASE_URL", "TOCSIN_BROKER_URL")
-        self._console.step(
-            f"settings for other processes: export {' '.join(f'{name}={variables[name]}' for name in names)}"
-        )
+        names = ("TOCSIN_DATABASE_URL", "TOCSIN_BROKER_URL", "TOCSIN_HTTP_ALLOW")
+        exported = " ".join(f"{name}={shlex.quote(variables[name])}" for name in names)
+        self._console.step(f"settings for other processes: export {exported}")
         self._console.banner(
             Banner(
                 version=version("tocsin"),

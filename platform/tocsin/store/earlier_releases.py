@@ -21,6 +21,8 @@ FEATURE_NAMES = (
     "schedule.any", "schedule.calendars", "schedule.except", "schedule.workdays", "schedule.yearly",
     "template.period", "template.times", "upstream",
 )  # fmt: skip
+# The kinds of tasks that workers of 0.4.0 execute. Any other kind is a feature.
+JOB_KINDS = ("celery", "command", "docker", "function", "http", "kubernetes", "notice", "workflow")
 
 # Second stored form of a suspension: a prefix of `lease_owner` for a callback, and two sentences in `error`. The
 # trigger `previous_release` of `runs` derives the column `suspension` from it, because a draining worker of 0.4.0

@@ -7,6 +7,7 @@ import os
 import sys
 import traceback
 from collections.abc import Callable, Collection
+from logging import Logger
 from typing import Any
 
 from tocsin.errors import TocsinError
@@ -194,6 +195,15 @@ def is_own_file(path: str) -> bool:
     """Return whether a source file belongs to tocsin."""
     packages = filter(None, map(sys.modules.get, ("tocsin", "tocsin_tasks")))
     return any(path.startswith(f"{folder}{os.sep}") for package in packages for folder in package.__path__)
+
+
+def log_activity_failure(logger: Logger, name: str, run_id: str, attempt: int, error: BaseException) -> None:
+    """Log an exception from the team's first frame on. Error trackers send the variables of the frames."""
+    frames = error.__traceback__
+    while frames is not None and is_own_file(frames.tb_frame.f_code.co_filename):
+        frames = frames.tb_next
+    message = "activity_failed activity=%s run_id=%s attempt=%d"
+    logger.error(message, name, run_id, attempt, exc_info=(type(error), error, frames))
 
 
 def _drop_own_frames(summary: traceback.TracebackException) -> None:

@@ -47,8 +47,8 @@ from tocsin.workflows.errors import (
     NewerRulesError,
     OutsideError,
     describe,
-    is_own_file,
     is_permanent,
+    log_activity_failure,
     traceback_of,
 )
 from tocsin.workflows.history.rules import chapter_rules, rules_of_activity
@@ -398,19 +398,8 @@ def _scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -
 
 
 def _log(activity: Activity[..., Any], attempt: Attempt, error: BaseException) -> None:
-    """Log an exception from the team's first frame on. Error trackers send the variables of the frames."""
-    if isinstance(error, ActivityCancelled | asyncio.CancelledError):
-        return
-    frames = error.__traceback__
-    while frames is not None and is_own_file(frames.tb_frame.f_code.co_filename):
-        frames = frames.tb_next
-    logger.error(
-        "activity_failed activity=%s run_id=%s attempt=%d",
-        activity.name,
-        attempt.key,
-        attempt.claimed.lease.attempt,
-        exc_info=(type(error), error, frames),
-    )
+    if not isinstance(error, ActivityCancelled | asyncio.CancelledError):
+        log_activity_failure(logger, activity.name, str(attempt.key), attempt.claimed.lease.attempt, error)
 
 
 def _original(error: BaseException) -> BaseException:

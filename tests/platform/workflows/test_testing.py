@@ -258,3 +258,39 @@ def test_exception_of_a_callback_is_logged(caplog: pytest.LogCaptureFixture) -> 
     assert run(with_failing_callback).result == "continued"
     assert "workflow_callback_failed" in caplog.text
     assert "no number" in caplog.text
+
+
+@activity
+def count_boxes(text: str) -> int:
+    return int(text)
+
+
+@workflow
+async def packs() -> int:
+    return await count_boxes("box")
+
+
+def test_failure_of_an_activity_is_logged_with_its_line(caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(AssertionError, match="invalid literal"):
+        _ = run(packs).value
+    assert caplog.messages[0].startswith(f"activity_failed activity={count_boxes.name} ")
+    assert "return int(text)" in caplog.text
+
+
+class Article:
+    """Class that pydantic cannot read."""
+
+
+@dataclass
+class Parcel:
+    article: Article
+
+
+@workflow
+async def ships(parcel: Parcel) -> None:
+    pass
+
+
+def test_refusal_of_an_unknown_class_names_the_argument_and_the_remedy() -> None:
+    with pytest.raises(ValueError, match=r"^argument parcel: .* or give it a pydantic serializer$"):
+        run(ships, Parcel(Article()))

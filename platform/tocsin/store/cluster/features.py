@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from tocsin import __version__
 from tocsin.errors import Problem
+from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin.store import earlier_releases
 
 if TYPE_CHECKING:  # workers do without SQLAlchemy
@@ -38,6 +39,11 @@ class Feature:
 
 FEATURES: tuple[Feature, ...] = (
     Feature(name="notify.output", role="node", pointer="#/notify/on", pattern="output"),
+    *(
+        Feature(name=kind, role="worker", pointer=f"#/task/{kind}")
+        for kind in JOB_KINDS
+        if kind not in earlier_releases.JOB_KINDS
+    ),
 )
 
 # Index: none; the table has one row per worker.

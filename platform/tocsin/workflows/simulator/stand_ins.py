@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import difflib
 import inspect
+import logging
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -33,13 +34,15 @@ from tocsin.workflows.definitions import (
     run_function,
     workflows,
 )
-from tocsin.workflows.errors import describe, is_permanent
+from tocsin.workflows.errors import describe, is_permanent, log_activity_failure
 from tocsin.workflows.history.events import Event
 from tocsin.workflows.simulator import celery_stand_in, django_thread
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
 
+logger = logging.getLogger(__name__)
 MAX_SIMULATED_ATTEMPTS = 1000
+_LOGGED_ATTEMPTS = 3  # more tracebacks would bury a test's report
 YEARS = timedelta(days=36_500)
 StandIns = Mapping[Any, Callable[..., Any]]  # keys: the activity or workflow, its name, or the kind of a task
 Result = dict[str, Any]  # data of the event that ends an activity
@@ -101,6 +104,8 @@ def execute(
                 result = django_thread.call(partial(_call, request, stand_in, of_attempt))
                 return total + duration, {"result": result}
             except Exception as exception:
+                if attempt <= _LOGGED_ATTEMPTS:
+                    log_activity_failure(logger, request.data["name"], info.run_id, attempt, exception)
                 error = _failure(exception)
                 if is_permanent(exception, options.non_retryable):
                     return total + duration, {"reason": "permanent", **error}

@@ -124,7 +124,10 @@ def _write(signature: Signature, name: str, value: Any, is_public: bool) -> Any:
         raise
     except Exception:  # raised by a validator, or pydantic cannot read the class
         pass
-    return to_json(value)  # the receiver reports the error
+    try:
+        return to_json(value)  # the receiver reports the error
+    except NotJsonError as error:
+        raise _with_place(error, place) if chapter_rules.get().records_refusals else error from None
 
 
 def _checked_form(value: Any, declared: Declared, place: str, is_public: bool) -> Any:
