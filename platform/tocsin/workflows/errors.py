@@ -202,8 +202,8 @@ def log_activity_failure(logger: Logger, name: str, run_id: str, attempt: int, e
     frames = error.__traceback__
     while frames is not None and is_own_file(frames.tb_frame.f_code.co_filename):
         frames = frames.tb_next
-    message = "activity_failed activity=%s run_id=%s attempt=%d"
-    logger.error(message, name, run_id, attempt, exc_info=(type(error), error, frames))
+    exc_info = (type(error), error, frames)
+    logger.error("activity_failed activity=%s run_id=%s attempt=%d", name, run_id, attempt, exc_info=exc_info)
 
 
 def _drop_own_frames(summary: traceback.TracebackException) -> None:
