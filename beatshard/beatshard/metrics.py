@@ -7,18 +7,8 @@ from prometheus_client import Counter, Gauge, Histogram
 from tocsin.clock import to_micros
 from tocsin.store.attempts.reaping import ReapResult
 from tocsin.store.triggers.firing import FiringResult
-from tocsin.telemetry.metrics import run_ended
+from tocsin.telemetry.metrics import FIRES, FIRING_LAG, FIRING_OUTCOMES, LAG_BUCKETS, run_ended
 
-_LAG_BUCKETS = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60, 300)
-_OUTCOMES = ("dispatched", "waiting", "skipped_overlap", "missed_window", "excluded")
-_FIRES = Counter("tocsin_schedule_fires", "Triggers that fired, by outcome.", ["outcome"])
-for _each in _OUTCOMES:
-    _FIRES.labels(outcome=_each)  # starts at 0: otherwise increase() would miss the first event
-_LAG = Histogram(
-    "tocsin_schedule_lag_seconds",
-    "Time from the scheduled time to the commit that fired the run.",
-    buckets=_LAG_BUCKETS,
-)
 TAKEOVER = Histogram(
     "tocsin_partition_handover_seconds",
     "Time from the assignment of partitions to a node until it fires them.",
@@ -35,21 +25,21 @@ DELAYED_QUEUE_DEPTH = Gauge("tocsin_delayed_queue_depth", "Parked tasks that are
 DELAYED_LATENESS = Histogram(
     "tocsin_delayed_lateness_seconds",
     "Time from the due time of a delayed task to the claim that sent it.",
-    buckets=_LAG_BUCKETS,
+    buckets=LAG_BUCKETS,
 )
 
 
 def count_fired(result: FiringResult) -> None:
     """Count one firing transaction."""
     counts = (len(result.runs), result.waiting, result.skipped, result.gaps, result.excluded)
-    for outcome, count in zip(_OUTCOMES, counts, strict=True):
+    for outcome, count in zip(FIRING_OUTCOMES, counts, strict=True):
         if count:
-            _FIRES.labels(outcome=outcome).inc(count)
+            FIRES.labels(outcome=outcome).inc(count)
     if result.fired_at is not None:
         now = to_micros(result.fired_at)
         for run in result.runs:
             if run.attempt == 1 and not run.late_on_purpose:
-                _LAG.observe((now - run.scheduled_us) / 1e6)
+                FIRING_LAG.observe((now - run.scheduled_us) / 1e6)
 
 
 def count_breaches(breached: dict[str, int]) -> None:

@@ -43,7 +43,7 @@ SHAPES = {
 }
 ROLES = ("node", "postgres", "rabbitmq", "worker")
 _BATCH = 500  # jobs per request
-_BEFORE = timedelta(seconds=6)  # CPU time is counted from then on, since nodes prepare five seconds ahead
+_BEFORE, _BEFORE_PER_JOB = 6, 0.001  # seconds in which nodes and workers prepare; their CPU time counts
 _AFTER = 1.5  # seconds after the last call, in which workers store the outcomes
 _PATIENCE = 900  # seconds
 _SIZES = """
@@ -144,6 +144,7 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
     if shape == "quota":
         (target.directory / "policy.yaml").write_text("quotas:\n  default: {runsAtOnce: 500}\n")
         settings["TOCSIN_POLICY_FILE"] = str(target.directory / "policy.yaml")
+    lead = timedelta(seconds=_BEFORE + _BEFORE_PER_JOB * count)
     with ExitStack() as stack:
         installation = servers if servers.is_in_use else stand.new_database(stack, servers)
         url, pids = stand.tocsin(stack, installation, **settings)
@@ -164,7 +165,7 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
                     for number in numbers[first : first + _BATCH]
                 ]
                 client.request("POST", "/jobs/apply", {"jobs": jobs})
-                if datetime.now(UTC) > due - _BEFORE:
+                if datetime.now(UTC) > due - lead:
                     return None
             return len(numbers) / (time.monotonic() - began)
 
@@ -180,14 +181,14 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
             rate = create(sample[1:], later)
             assert rate is not None
         seconds = count / rate * 1.3 + 2
-        due = (datetime.now(UTC) + _BEFORE + timedelta(seconds=seconds)).replace(microsecond=0)
+        due = (datetime.now(UTC) + lead + timedelta(seconds=seconds)).replace(microsecond=0)
         empty = sizes()
         creation_rate = create(range(count), due)
         if creation_rate is None:
             stack.close()
             print(f"{shape}: the jobs were not created in time; starting again", file=sys.stderr)
             return measure(servers, target, shape, count, rate / 1.5)
-        stand.wait_until(conn, due - _BEFORE)
+        stand.wait_until(conn, due - lead)
         before, meter = sizes(), Meter(pids | {"target": target.pid})
         meter.start()
         while int(witness.get("/count").text) < count:

@@ -105,6 +105,7 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
         "repeated_calls": workload.repeats,
         "runs": len(history.runs),
         "dependent_runs": _dependent_runs(history),
+        "prepared_runs": sum(map(_prepared_runs, (database.url for database in cluster.databases))),
         "arrivals": len(history.arrivals),
         "gaps": len(history.gaps),
         "fenced": _fenced(cluster) - fenced,
@@ -117,6 +118,11 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
 def _dependent_runs(history: History) -> int:
     dependent = {job.job_id for job in history.jobs if job.after}
     return sum(run.job_id in dependent for run in history.runs)
+
+
+def _prepared_runs(url: str) -> int:
+    with psycopg.connect(url) as conn:
+        return conn.execute("SELECT FROM runs WHERE started_at = created_at").rowcount
 
 
 def _fenced(cluster: Cluster) -> int:

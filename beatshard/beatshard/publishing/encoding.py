@@ -4,7 +4,7 @@ Celery's own path costs some 200 µs a message. Here the constant parts are enco
 message is joined from bytes in a few microseconds. A golden test compares the result with what Celery sends. All text
 from users (the job's name) goes through JSON or `repr`, never into the frame raw.
 
-Weakness: the frames assume that a message fits into one body frame; it is a few hundred bytes, and the smallest
+Weakness: the frames assume that a message fits into one body frame; an announcement has 3.6 kB, and the smallest
 frame that AMQP allows is 4 KiB.
 """
 
@@ -32,7 +32,7 @@ _PERSISTENT = b"\x02"
 _JSON_IN_UTF8 = b"\x10application/json\x05utf-8"  # content-type and content-encoding, each after its length
 # Headers that differ between messages: the name after its length, the type S, and the value as a long string.
 _OWN_HEADERS = b"\x02idS%b\x07root_idS%b\x08argsreprS%b\x0akwargsreprS%b"
-_BODY = b'[["%b", %d], {}, ' + json.dumps(_EMBED).encode() + b"]"
+_BODY = b'[["%b", %d], %b, ' + json.dumps(_EMBED).encode() + b"]"
 
 
 @cache
@@ -80,7 +80,14 @@ def headers(run: QueuedRun) -> dict[str, Any]:
 
 def body(run: QueuedRun) -> list[Any]:
     """Return the positional arguments, keyword arguments and the embedded options of Celery."""
-    return [[run.run_id, run.attempt], {}, _EMBED]
+    return [[run.run_id, run.attempt], _keywords(run), _EMBED]
+
+
+def _keywords(run: QueuedRun) -> dict[str, Any]:
+    """Return the announcement. Workers of 0.4.0 ignore it, and find no run to claim."""
+    if run.announcement is None:
+        return {}
+    return {"notBefore": run.announcement.not_before, "runs": run.announcement.run_ids}
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +126,7 @@ def frames(run: QueuedRun, queue: str, channel: int) -> bytes:
         b"{'job': %b, 'run': '%b', 'attempt': %d}" % (repr(run.job_name).encode(), run_id, attempt)
     )
     table = template.constant + _OWN_HEADERS % (id_field, id_field, argsrepr, kwargsrepr)
-    payload = _BODY % (run_id, attempt)
+    payload = _BODY % (run_id, attempt, json.dumps(_keywords(run)).encode() if run.announcement else b"{}")
     content = b"".join(
         (
             pack(">HHQH", 60, 0, len(payload), _FLAGS),

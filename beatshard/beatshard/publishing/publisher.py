@@ -288,9 +288,11 @@ class Lanes:
 
     def assign(self, runs: list[QueuedRun]) -> None:
         """Mark the runs that go to the second queue."""
-        counts = Counter(
-            ((run.tier, run.pool), run.namespace) for run in runs if run.task_kind not in OWN_QUEUES
-        )
+        counts: Counter[tuple[_Lane, str]] = Counter()
+        for run in runs:
+            if run.task_kind not in OWN_QUEUES:
+                size = len(run.announcement.run_ids) if run.announcement else 1
+                counts[(run.tier, run.pool), run.namespace] += size
         small = self._small(counts)
         if small:
             runs[:] = [

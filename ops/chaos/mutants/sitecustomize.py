@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from types import ModuleType
+from typing import Any
 
 SHARE = 100  # one run in SHARE is dropped; the workload has about a thousand
 _TOCSIN = ("beatshard", "tocsin_tasks", "tocsin_cli")
@@ -143,6 +144,18 @@ def ignore_upstream() -> None:
     _patch(UpstreamState, "missing", lambda self, *, any_outcome: None)
 
 
+def no_check() -> None:
+    """Start prepared runs at their time, whatever has happened to their jobs since."""
+    from tocsin.store.attempts import reservations
+
+    claim = reservations.claim
+
+    async def claim_all(conn: Any, reserved: Sequence[reservations.Reservation], **lease: Any) -> Any:
+        return {run.claimed.lease.key: run.claimed for run in reserved} | await claim(conn, reserved, **lease)
+
+    _patch(reservations, "claim", claim_all)
+
+
 MUTANTS = {
     "drop-trigger": drop_trigger,
     "fire-early": fire_early,
@@ -153,6 +166,7 @@ MUTANTS = {
     "let-overlap": let_overlap,
     "ignore-version": ignore_version,
     "ignore-upstream": ignore_upstream,
+    "no-check": no_check,
 }
 
 _name = os.environ.get("CHAOS_MUTANT", "")

@@ -31,7 +31,9 @@ SECTIONS = {
         "http_allow proxy_mode"
     ),
     "API": "console console_frames api_public_url api_drain body_limit namespace",
-    "Nodes": ("coordinator zookeeper_auth zookeeper_next_auth node_lease zone recovery_rate republish_after"),
+    "Nodes": (
+        "coordinator zookeeper_auth zookeeper_next_auth node_lease zone max_lead recovery_rate republish_after"
+    ),
     "Workers": (
         "pools teams worker_slots drain_timeout run_lease heartbeat_interval message_hold output_limit "
         "response_limit http_per_host"
@@ -49,7 +51,8 @@ SECTIONS = {
 }
 # Settings of inner loops and batches, for tests and measurements. No guide needs them, so the page leaves them out.
 INTERNAL = (
-    "poll_interval look_ahead fire_batch publish_window confirm_timeout reap_interval claim_batch docker_look"
+    "poll_interval look_ahead min_burst fire_batch publish_window confirm_timeout reap_interval claim_batch "
+    "docker_look"
 )
 # Variables that are read before or without the settings.
 OTHERS = {

@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import cache
 from importlib.metadata import version
 
-from prometheus_client import Counter, Gauge, disable_created_metrics
+from prometheus_client import Counter, Gauge, Histogram, disable_created_metrics
 
 from tocsin.model.status import RunStatus
 from tocsin.model.tasks.task import KINDS
@@ -30,6 +30,17 @@ _BUILD = Gauge(
     multiprocess_mode="max",
 )
 _RUNS = Counter("tocsin_runs", "Runs that this process ended.", ["team", "task", "result"])
+# Nodes fire triggers, and so do workers for the runs that they have prepared.
+LAG_BUCKETS = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60, 300)
+FIRING_OUTCOMES = ("dispatched", "waiting", "skipped_overlap", "missed_window", "excluded")
+FIRES = Counter("tocsin_schedule_fires", "Triggers that fired, by outcome.", ["outcome"])
+for _outcome in FIRING_OUTCOMES:
+    FIRES.labels(outcome=_outcome)  # starts at 0: otherwise increase() would miss the first event
+FIRING_LAG = Histogram(
+    "tocsin_schedule_lag_seconds",
+    "Time from the scheduled time to the commit that fired the run.",
+    buckets=LAG_BUCKETS,
+)
 
 
 def announce(role: str) -> None:

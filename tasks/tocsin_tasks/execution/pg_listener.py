@@ -10,7 +10,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 
 from tocsin import clock
 from tocsin.store.shards import Shard
@@ -48,6 +48,12 @@ class Notification:
 
     def __init__(self, queue: str) -> None:
         self.delivery_info = {"routing_key": queue}
+
+    @staticmethod
+    @cache
+    def of(queue: str) -> Notification:
+        """Return the shared notification of a queue."""
+        return Notification(queue)
 
 
 class StartShare:

@@ -74,7 +74,7 @@ class Connection(asyncio.Protocol):
         self._waiting: asyncio.Future[None] | None = None  # done when the current call ends
         self._poll = select.poll()
         self.closed = False
-        self._keep = False  # whether another request may follow the last response
+        self._keep = True  # whether another request may follow the last response
         self._is_parser_ready = False  # the parser has seen the end of the last response, and is still strict
         self.idle_since = self.idle_until = 0.0  # monotonic seconds; set by the pool
         self.keep_alive: bytes | None = None  # the Keep-Alive header of the last response

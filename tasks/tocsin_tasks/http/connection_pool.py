@@ -24,10 +24,10 @@ import re
 import resource
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 
 from tocsin import clock
-from tocsin_tasks.http.address_guard import GuardedNetwork
+from tocsin_tasks.http.address_guard import GuardedNetwork, TargetRefusedError
 from tocsin_tasks.http.connection import Connection, ResponseError, ResponseReceiver
 from tocsin_tasks.http.handshake_queue import HandshakeQueue
 from tocsin_tasks.http.target import Origin
@@ -88,6 +88,16 @@ class ConnectionPool:
         finally:
             if is_encrypted:
                 self._handshakes.leave(origin)
+
+    def idle(self, origin: Origin) -> int:
+        """Return the number of an origin's idle connections that were in use a moment ago."""
+        recently = clock.monotonic() - RECENT_SECONDS
+        return sum(connection.idle_since > recently for connection in self._by_origin.get(origin, ()))
+
+    async def open_idle(self, origin: Origin) -> None:
+        """Open a connection for a later call, which will report any error."""
+        with suppress(TargetRefusedError, ResponseError, OSError):
+            self._put_back(origin, await self._network.connect(Connection, origin))
 
     def close(self) -> None:
         """Close all idle connections."""

@@ -2,8 +2,8 @@
 
 Beyond FREE_CALLS concurrent calls to an origin, a call without an idle connection waits for the end of another call
 and takes over its connection. More connections help only while the worker has spare time, which a punctual timer
-shows, and they are urgent only while no call ends. A tick admits FREE_CALLS more calls if both are true, and one call
-if either is.
+shows, and they are urgent only if no call has ended for STALL_SECONDS. A tick admits FREE_CALLS more calls if both
+are true, and one call if either is.
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ import asyncio
 from collections import deque
 from dataclasses import dataclass, field
 
+from tocsin import clock
 from tocsin_tasks.http.target import Origin
 
 FREE_CALLS = 16
 TICK_SECONDS = 0.005
+STALL_SECONDS = 0.05  # after a shorter pause of a target, further handshakes would only prolong it
 BUSY_DELAY_SECONDS = 0.002  # a timer of an idle event loop is at most a millisecond late
 
 
@@ -24,7 +26,7 @@ class _Calls:
     active: int = 0
     waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
     timer: asyncio.TimerHandle | None = None
-    has_advanced: bool = False  # a call has ended since the last tick
+    advanced_at: float = field(default_factory=clock.monotonic)  # when the last call ended
 
 
 class HandshakeQueue:
@@ -54,7 +56,7 @@ class HandshakeQueue:
         """End a call, and admit the next one."""
         calls = self._origins[origin]
         calls.active -= 1
-        calls.has_advanced = True
+        calls.advanced_at = clock.monotonic()
         _admit(calls, 1)
         if not calls.active:
             del self._origins[origin]
@@ -75,13 +77,13 @@ def _schedule_tick(calls: _Calls) -> None:
 
     def tick() -> None:
         is_idle = loop.time() - due < BUSY_DELAY_SECONDS
-        if is_idle and not calls.has_advanced:
+        is_stalled = clock.monotonic() - calls.advanced_at > STALL_SECONDS
+        if is_idle and is_stalled:
             _admit(calls, FREE_CALLS)
-        elif is_idle or not calls.has_advanced:
+        elif is_idle or is_stalled:
             _admit(calls, 1)
         calls.timer = None
         if calls.waiting:
             _schedule_tick(calls)
 
-    calls.has_advanced = False
     calls.timer = loop.call_at(due, tick)

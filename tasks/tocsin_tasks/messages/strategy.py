@@ -1,7 +1,8 @@
 """Convert Celery messages to deliveries in the `Task.Strategy` hook, which bypasses Celery's request and pool.
 
-The arguments of a message are a run and its attempt: `[run_id, attempt]`. They are parsed with the standard JSON
-parser, because kombu's parser converts some dictionaries to objects. A message that cannot be read is rejected
+The arguments of a message are a run and its attempt: `[run_id, attempt]`; an announcement also has the keywords
+`notBefore` and `runs`. They are parsed with the standard JSON parser,
+ because kombu's parser converts some dictionaries to objects. A message that cannot be read is rejected
 without requeue, logged, counted and stored for operators; if its run exists, the sweep publishes it again.
 
 Nearly all messages take a shorter way: `frame_handler` reads the form that tocsin's nodes write straight from AMQP
@@ -17,8 +18,9 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from math import isfinite
 from typing import Any
 from uuid import UUID
 
@@ -28,6 +30,7 @@ from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.security.callback_token import lease_token
+from tocsin.store.attempts.reservations import Reservation
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin_tasks.messages.acknowledgements import Verdict
@@ -36,7 +39,7 @@ from tocsin_tasks.messages.frames import DirectMessage, Take
 BODY_BYTES = 65_536  # messages of tocsin have about 100
 ATTEMPTS = 1_000_000  # highest valid attempt number
 logger = logging.getLogger(__name__)
-_BODY = re.compile(rb'\[\["run_([0-9a-f]{32})([0-9a-f]{14})", ?([1-9][0-9]{0,5})\], ?\{')
+_BODY = re.compile(rb'\[\["run_([0-9a-f]{32})([0-9a-f]{14})", ?([1-9][0-9]{0,5})\], ?\{\}')
 # The entry of the header table: name, type, length, then the task's name.
 _TASK = re.compile(rb"\x04taskS\0\0\0(.)" + re.escape(TASK_PREFIX.encode()) + rb"([a-z]+)", re.DOTALL)
 # The flags say that content type, content encoding and headers are there.
@@ -54,6 +57,10 @@ class Delivery:
     notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
     arrived: float = field(default_factory=clock.monotonic)
+    announced: Sequence[RunKey] = ()  # runs to prepare; they may start at `not_before` (epoch seconds)
+    not_before: float = 0.0
+    reservation: Reservation | None = None  # of a prepared run; see `execution/preparer.py`
+    preparation: Any = None  # its `Preparation`
 
     @property
     def queue(self) -> str:
@@ -88,6 +95,15 @@ def read(message: Any, kind: str = "") -> Delivery | None:
         return None
     try:
         match json.loads(body):
+            case [_, {"notBefore": float(not_before), "runs": [_, *_] as run_ids}, *_] if isfinite(
+                not_before
+            ):
+                keys = [key for run_id in run_ids if (key := parse_run_id(str(run_id)))]
+                if len(keys) < len(run_ids):
+                    return None
+                return Delivery(
+                    message=message, key=keys[0], attempt=1, announced=keys, not_before=not_before
+                )
             case [[str(text), int(attempt)], *_] if 1 <= attempt <= ATTEMPTS and not isinstance(
                 attempt, bool
             ):

@@ -519,6 +519,16 @@ def test_five_sequences_agree_with_the_model(tocsin: Deployment) -> None:
     assert check(tocsin, 21, 5)["sequence"] >= 5
 
 
+@pytest.mark.slow
+@pytest.mark.ci_cases("22-3")
+@pytest.mark.parametrize(("number", "sequences"), [(22, 3), *((number, 25) for number in range(300, 320))])
+def test_sequences_with_a_lead_agree_with_the_model(tocsin: Deployment, number: int, sequences: int) -> None:
+    tocsin.has_lead, tocsin.prepared_starts = True, 0
+    assert check(tocsin, number, sequences)["sequence"] >= sequences
+    print(f"\nprepared starts: {tocsin.prepared_starts}")
+    assert tocsin.prepared_starts > 0
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(100, 180, 4))
 def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:

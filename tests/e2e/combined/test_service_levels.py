@@ -226,7 +226,7 @@ def test_time_that_is_fired_during_a_check_breaches_at_its_deadline(
             return read(*arguments)
         tocsin.clock.set(START + SECOND / 10)
         with connect(tocsin.settings.database_url) as node:
-            assert firing.fire(node, tocsin._plans, tocsin.loop.epochs, limit=100).due
+            assert firing.fire(node, tocsin.plans, tocsin.loop.epochs, limit=100).due
         return read(*arguments)
 
     with monkeypatch.context() as patch:

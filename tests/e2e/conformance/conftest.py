@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.e2e.conformance.http_target import http_target
-from tests.e2e.conformance.kinds import KINDS, Kind, Work
+from tests.e2e.conformance.kinds import HTTP_COMPLETIONS, KINDS, Kind, Work
 from tests.support.paths import APPS
 from tests.support.platform import Platform
 from tests.tasks.containers.conftest import engine  # noqa: F401
@@ -36,6 +36,7 @@ def platform(databases, template_database, new_broker, tmp_path_factory) -> Iter
         "TOCSIN_POLICY_FILE": str(policy),
         "TOCSIN_SECRET_KEY": "k" * 32,
         "TOCSIN_BODY_LIMIT": "8000000",
+        "TOCSIN_MIN_BURST": "1",
     }
     with new_broker() as broker, Platform(databases.server.url_of(name), broker, **settings) as running:
         running.node()
@@ -50,23 +51,26 @@ def platform(databases, template_database, new_broker, tmp_path_factory) -> Iter
 
 
 @pytest.fixture(
-    scope="module", params=[pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in KINDS]
+    scope="module",
+    params=[pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in KINDS]
+    + [pytest.param(f"{name}+lead", marks=pytest.mark.long) for name in (*HTTP_COMPLETIONS, "celery")],
 )
 def kind(request, platform: Platform) -> Iterator[Kind]:
+    name, _, lead = request.param.partition("+")
     with ExitStack() as stack:
-        if request.param == "celery":
+        if name == "celery":
             command = [
                 sys.executable,
                 *["-m", "celery", "-A", "script_tasks", "worker", "-c", "2", "--without-mingle"],
             ]
             stack.enter_context(platform.start(command, name="celery", cwd=APPS))
-        elif request.param == "command":
+        elif name == "command":
             stack.enter_context(platform.process("worker", "--commands"))
-        elif request.param == "docker":
+        elif name == "docker":
             stack.enter_context(platform.worker(TOCSIN_DOCKER_URL=request.getfixturevalue("engine").url))
-        elif request.param == "kubernetes":
+        elif name == "kubernetes":
             stack.enter_context(platform.worker(**worker_settings(request.getfixturevalue("kubernetes"))))
-        yield Kind(request.param, platform, stack.enter_context(http_target()))
+        yield Kind(name, platform, stack.enter_context(http_target()), has_lead=bool(lead))
 
 
 @pytest.fixture

@@ -47,12 +47,14 @@ def test_many_connections_are_opened_only_by_an_idle_worker_whose_calls_do_not_e
 ) -> None:
     monkeypatch.setattr(handshake_queue, "BUSY_DELAY_SECONDS", PATIENCE if is_idle else -PATIENCE)
     monkeypatch.setattr(handshake_queue, "TICK_SECONDS", 0)
+    monkeypatch.setattr(handshake_queue, "STALL_SECONDS", PATIENCE)
 
     async def main() -> None:
         queue = HandshakeQueue()
         tasks = [asyncio.create_task(queue.enter(ORIGIN, has_idle_connection=False)) for _ in range(60)]
         await asyncio.sleep(0)  # noqa: TID251  # continues after the tasks, and before the first tick
         monkeypatch.setattr(handshake_queue, "TICK_SECONDS", 2 * PATIENCE)
+        queue._origins[ORIGIN].advanced_at -= 2 * PATIENCE
         if has_ended_call:
             queue.leave(ORIGIN)
         waiting = queue._origins[ORIGIN].waiting

@@ -141,6 +141,16 @@ triggers = Table(
     comment="What is due next: the next time of each schedule, and each run that waits to be queued",
 )
 
+next_times = Table(
+    "next_times",
+    metadata,
+    Column("scheduled_at", Instant, nullable=False),
+    Column("spec_id", BigInteger, nullable=False),
+    Column("next_at", Instant),  # NULL: the schedule ends
+    PrimaryKeyConstraint("scheduled_at", "spec_id"),
+    comment="Times that follow those of announced runs, so that workers can advance their triggers",
+)
+
 
 def run_key() -> tuple[Column[Any], ...]:  # the columns that name a run
     return (*_key(), Column("scheduled_at", Instant, nullable=False))

@@ -39,12 +39,13 @@ from tocsin.store.schema import live_runs
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import cancellation, creation, queueing
-from tocsin.store.triggers import sql
+from tocsin.store.triggers import lead, sql
 from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
 
 JobKey = tuple[int, UUID]
 MAX_LATE_RUNS = 1000  # runs that wait although their job's policy has no room for them
+_RETRY_LOCKED = timedelta(milliseconds=20)
 HANGING = timedelta(hours=1)  # a run that is skipped for one of this age is notified
 
 
@@ -109,7 +110,7 @@ class OverlapResult:
     awaiting_permit: int = 0  # runs that wait for a concurrency limit
     gaps: int = 0
     excluded: int = 0  # gaps of days that a schedule excludes
-    advanced: list[tuple[int, datetime]] = field(default_factory=list)  # partition, next scheduled time
+    advanced: list[tuple[int, datetime]] = field(default_factory=list)  # partition, when it is due again
 
 
 def fire_with_overlap_policy(
@@ -120,6 +121,7 @@ def fire_with_overlap_policy(
     cursor = conn.cursor(row_factory=class_row(_Trigger))
     triggers = cursor.execute(days.bind(sql.LOCK_OVERLAP_TRIGGERS), args).fetchall()
     result.due = len(triggers)
+    triggers = _end_reservations(conn, triggers, args["now"], result)
     if not triggers:
         return result
     jobs = _lock_jobs(conn, triggers, args["teams"])
@@ -157,13 +159,29 @@ def fire_with_overlap_policy(
                 since = plans.previous(trigger.spec_id or 0, plan.fire)
                 result.waiting += _hold_back(conn, trigger, job, plan.fire, since, args["now"])
     _move(conn, removed, advanced)
-    result.advanced = [(trigger.partition, following) for trigger, following in advanced]
+    result.advanced += [(trigger.partition, following) for trigger, following in advanced]
     result.excluded = sum(1 for _, plan in gaps if plan.gap and plan.gap.reason)
     result.gaps = _record(conn, gaps) - result.excluded
     to_admit = {key: runs for key, runs in candidates.items() if runs}
     _replace(conn, jobs, to_admit, args["now"])
     _admit(conn, jobs, to_admit, args["now"], result)
     return result
+
+
+def _end_reservations(
+    conn: Connection, triggers: Sequence[_Trigger], now: datetime, result: OverlapResult
+) -> list[_Trigger]:
+    """Keep workers from starting prepared runs of jobs that have another run to admit; return the triggers to fire.
+
+    If a worker is starting such a run right now, the other run stays due until it can be counted.
+    """
+    jobs_by_kind: dict[str, set[JobKey]] = defaultdict(set)
+    for trigger in triggers:
+        jobs_by_kind[trigger.kind].add((trigger.partition, trigger.job_id))
+    # This transaction fires the schedules that it has locked.
+    due_times = lead.withdraw(conn, jobs_by_kind[TriggerKind.RUN] - jobs_by_kind[TriggerKind.SCHEDULE])
+    result.advanced += [(partition, at or now + _RETRY_LOCKED) for (partition, _), at in due_times.items()]
+    return [t for t in triggers if due_times.get((t.partition, t.job_id), now) is not None]
 
 
 def _hold_back(

@@ -7,14 +7,14 @@ Parameters are named; `now` is the database's time. Triggers before `since` are 
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
 from tocsin.store.run_sql.routing import LIMIT_KEY
+from tocsin.store.run_sql.trigger_times import rounded
 from tocsin.store.transitions.creation import ADVANCE_TRIGGER
 
 # Index: triggers_pkey, one probe per partition. Cost: the triggers due within the horizon, at most `limit` per partition.
-# A round of node, broker and worker costs as much as twenty runs in it, so times are rounded up to be fired together:
-# those of schedules to 125 ms, which leaves whole seconds as they are, and future ones of retries and timers to 20 ms.
-LOOK_AHEAD = """
+# Times are rounded up to be fired together: those of schedules as in `trigger_times`, future ones of retries and timers to 20 ms.
+LOOK_AHEAD = f"""
 SELECT o.partition_id,
-       CASE WHEN t.kind = 'schedule' THEN date_bin('125 ms', t.fire_at + interval '124999 microseconds', 'epoch')
+       CASE WHEN t.kind = 'schedule' THEN {rounded("t.fire_at")}
             WHEN t.fire_at > (SELECT clock_timestamp()) THEN date_bin('20 ms', t.fire_at + interval '19999 microseconds', 'epoch')
             ELSE date_bin('20 ms', t.fire_at, 'epoch') END,
        t.spec_id, t.scheduled_at, t.jitter_us, t.limited, count(*), (SELECT clock_timestamp())
