@@ -159,6 +159,10 @@ class DueBatches:
             return Pick(entries=entries, limit=per_partition, late=False)
         return self._pick_late(now, batch, per_partition)
 
+    def budget(self, pick: Pick, now: float, batch: int) -> int:
+        """Return how many scheduled times a batch may fire, including further missed times of its jobs."""
+        return min(batch, self._bucket.available(now)) if pick.late else batch
+
     def spend(self, count: int) -> None:
         """Charge `count` fired late triggers to the recovery rate."""
         self._bucket.take(count)

@@ -328,6 +328,7 @@ class ShardLoop:
                 horizon=self._settings.look_ahead,
                 teams=self._teams_with_run_quota,
                 since=self._trigger_cursor.since,
+                budget=self._due_batches.budget(pick, monotonic(), self._settings.fire_batch),
             )
             if pick.late:
                 self._due_batches.spend(result.due)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 import pytest
@@ -384,6 +384,48 @@ def test_job_that_runs_every_second_catches_up(stage: Stage, overlap: str) -> No
             break
     assert caught_up()
     assert len(stage.bench.runs(job)) >= 60
+
+
+def missed_minutes(stage: Stage, count: int, **fields: object) -> UUID:
+    """Create a job that has missed `count` times yesterday, and whose next time is next year."""
+    noon = (
+        (stage.bench.now() - timedelta(days=1))
+        .astimezone(UTC)
+        .replace(hour=12, minute=0, second=0, microsecond=0)
+    )
+    cron = f"0-{count - 1} 12 {noon.day} {noon.month} *"
+    job = stage.bench.job(noon, schedule={"cron": cron, "timeZone": "UTC"}, catchUp="all", **fields)
+    stage.give(job)
+    return job
+
+
+@pytest.fixture
+def firings(monkeypatch: pytest.MonkeyPatch) -> list[firing.FiringResult]:
+    """Results of all firing transactions."""
+    results, fire = [], firing.fire
+
+    def recording_fire(*arguments, **options):
+        results.append(fire(*arguments, **options))
+        return results[-1]
+
+    monkeypatch.setattr(firing, "fire", recording_fire)
+    return results
+
+
+@pytest.mark.parametrize(
+    "concurrency", ["allow", "skip", "queue", "cancel_running", {"key": "k", "max": 1}], ids=str
+)
+def test_missed_times_take_one_transaction(stage: Stage, firings, concurrency) -> None:
+    job = missed_minutes(stage, 20, concurrency=concurrency)
+    rounds(stage.loop(), lambda: len(stage.bench.runs(job)) == 20)
+    assert [result.due for result in firings] == [20]
+
+
+@pytest.mark.parametrize("overlap", ["allow", "queue"])
+def test_missed_times_obey_the_recovery_rate(stage: Stage, firings, overlap: str) -> None:
+    missed_minutes(stage, 20, concurrency=overlap)
+    rounds(stage.loop(recovery_rate=5), lambda: bool(firings))
+    assert firings[0].due == 5
 
 
 CLOCK = """

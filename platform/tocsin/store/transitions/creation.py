@@ -47,6 +47,17 @@ def _planned_and_due(kind: str) -> str:
 )"""
 
 
+_INSERT_READY = f"""
+    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
+                      reason, fired_at, created_at, account)
+    SELECT partition_id, job_id, fire, CASE WHEN limit_key IS NULL THEN 'queued' ELSE 'waiting' END, 'schedule',
+           (limit_key IS NULL)::int, version, tier, task_kind, CASE WHEN limit_key IS NOT NULL THEN 'limit' END,
+           CASE WHEN limit_key IS NULL THEN %(now)s::timestamptz END, %(now)s,
+           {accounts.jitter_wait("job_id", "fire", "jitter_us")}
+    FROM ready WHERE fresh AND fire IS NOT NULL
+    ON CONFLICT DO NOTHING
+    RETURNING job_id"""
+
 # Index: triggers_pkey, jobs_pkey, runs_pkey of the day. Cost: one heap insert and one trigger update per run.
 FIRE = f"""
 WITH {_planned_and_due("NOT t.limited")}, ready AS MATERIALIZED (
@@ -57,16 +68,7 @@ WITH {_planned_and_due("NOT t.limited")}, ready AS MATERIALIZED (
     FROM due d
     JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
     JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
-), fired AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind,
-                      reason, fired_at, created_at, account)
-    SELECT partition_id, job_id, fire, CASE WHEN limit_key IS NULL THEN 'queued' ELSE 'waiting' END, 'schedule',
-           (limit_key IS NULL)::int, version, tier, task_kind, CASE WHEN limit_key IS NOT NULL THEN 'limit' END,
-           CASE WHEN limit_key IS NULL THEN %(now)s::timestamptz END, %(now)s,
-           {accounts.jitter_wait("job_id", "fire", "jitter_us")}
-    FROM ready WHERE fresh AND fire IS NOT NULL
-    ON CONFLICT DO NOTHING
-    RETURNING job_id
+), fired AS ({_INSERT_READY}
 ), held AS (
     INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
     SELECT r.partition_id, r.job_id, r.fire, r.limit_key FROM ready r
@@ -107,6 +109,47 @@ UNION ALL
 SELECT 'held', count(*), NULL, {NO_RUN} FROM held
 UNION ALL
 SELECT 'due', count(*), NULL, {NO_RUN} FROM due
+"""
+
+# Index: as FIRE. Follows FIRE for the triggers that are still due: `plan` has a row for each of their missed times, and
+# none with a gap or without a next time. A trigger whose jitter an edit has changed is left to FIRE. The rows `advanced`
+# have the keys that the triggers had, in the form of `unplanned`.
+FIRE_MISSED = f"""
+WITH {_planned_and_due("NOT t.limited")}, missed AS MATERIALIZED (
+    SELECT d.*, p.fires, p.next, j.* FROM due d
+    JOIN (SELECT spec_id, scheduled_at, jitter_us, array_agg(fire) AS fires, max(next) AS next FROM plan GROUP BY 1, 2, 3) p
+      USING (spec_id, scheduled_at, jitter_us)
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.tier, j.namespace, j.pool, j.task_kind, {LIMIT_KEY} AS limit_key, j.jitter_us AS job_jitter_us,
+               j.updated_at
+        FROM jobs j WHERE j.partition_id = d.partition_id AND j.job_id = d.job_id AND j.jitter_us = d.jitter_us
+          AND d.job_version = j.version AND j.deleted_at IS NULL AND NOT j.paused OFFSET 0
+    ) j
+), ready AS MATERIALIZED (
+    SELECT partition_id, job_id, unnest(fires) AS fire, jitter_us, job_version AS version, true AS fresh, name, tier,
+           namespace, pool, task_kind, limit_key
+    FROM missed
+), fired AS ({_INSERT_READY}, scheduled_at
+), created AS MATERIALIZED (
+    SELECT * FROM ready r WHERE ((r.job_id, r.fire) IN (SELECT job_id, scheduled_at FROM fired)) IS TRUE
+), held AS (
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
+    SELECT partition_id, job_id, fire, limit_key FROM created WHERE limit_key IS NOT NULL
+    ON CONFLICT DO NOTHING
+    RETURNING 1
+), advanced AS (
+    UPDATE triggers t SET {ADVANCE_TRIGGER}
+    FROM missed r WHERE t.ctid = r.row AND t.partition_id = r.partition_id
+)
+SELECT 'run' AS kind, 1 AS number, fire AS scheduled_at, partition_id, job_id, 1 AS attempt, tier, task_kind, name, namespace, pool
+FROM created WHERE limit_key IS NULL
+UNION ALL
+SELECT 'advanced', spec_id, scheduled_at, partition_id, NULL, jitter_us, NULL, NULL, NULL, NULL, NULL
+FROM missed GROUP BY spec_id, scheduled_at, partition_id, jitter_us
+UNION ALL
+SELECT 'held', count(*), NULL, {NO_RUN} FROM held
+UNION ALL
+SELECT 'due', count(*), NULL, {NO_RUN} FROM ready
 """
 
 # Index: as FIRE, and runs_limited. Fires the jobs with an overlap policy that have no live run, since every

@@ -10,7 +10,7 @@ connection broke), nothing is returned and the partition must be acquired again:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
@@ -114,10 +114,12 @@ def fire(
     horizon: float = 5.0,
     teams: Sequence[str] = (),
     since: datetime = ALL_TIME,
+    budget: int = 0,
 ) -> FiringResult:
     """Fire due triggers in one transaction, at most `limit` of each kind per partition.
 
-    `teams` lists the namespaces with a limit of concurrent runs (`*`: all).
+    `teams` lists the namespaces with a limit of concurrent runs (`*`: all). While fewer than `budget` times
+    are fired, the jobs that are behind share the remainder for their further missed times.
 
     Due combinations of spec and scheduled time that `look_ahead` has not seen are planned now, and fired in a second
     pass of the same transaction.
@@ -135,6 +137,7 @@ def fire(
                 conn, creation.FIRE, plans, plans.expected, keys, args, result, until
             ):
                 _fire_schedules(conn, creation.FIRE, plans, plans.expected, unplanned, args, result, until)
+            _fire_missed(conn, plans, args, result, until, budget)
         expected = plans.expected_with_overlap_policy
         if with_overlap_policy and (keys := expected.due(args["partitions"], args["now"], limit)):
             _fire_schedules(conn, creation.FIRE_IDLE, plans, expected, keys, args, result, until)
@@ -144,7 +147,7 @@ def fire(
         if has_runs_to_send:
             _send_runs(conn, days, args, result)
         if with_overlap_policy:
-            overlap = fire_with_overlap_policy(conn, plans, days, args)
+            overlap = fire_with_overlap_policy(conn, plans, days, args, budget - result.due)
             soon = {(partition, at) for partition, at in overlap.advanced if at <= until}
             result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in soon)
             result.runs.extend(overlap.runs)
@@ -191,12 +194,13 @@ def _fire_schedules(
     """Fire schedules as a set, and expect those that are due again by `until`; return due keys without a plan."""
     prepared = plans.prepare(conn, (key for _, key in keys), args["now"])
     unplanned: list[tuple[int, Key]] = []
-    fired_partitions: set[int] = set()
-    for row in named_rows(conn, statement, {**args, **_plan_arrays(prepared)}):
+    fired: set[tuple[int, datetime | None]] = set()
+    held_before = result.awaiting_permit
+    for row in named_rows(conn, statement, {**args, **_plan_arrays(prepared.items())}):
         match row.kind:
             case "run":
                 result.runs.append(queued_run(row))
-                fired_partitions.add(row.partition_id)
+                fired.add((row.partition_id, row.scheduled_at))
             case "unplanned":
                 unplanned.append((row.partition_id, (row.number, row.scheduled_at, row.attempt)))
             case "due":
@@ -210,23 +214,65 @@ def _fire_schedules(
             case "held":
                 result.awaiting_permit += row.number
     due_again = set()
+    has_held = result.awaiting_permit > held_before  # these runs are only counted, so any key may have fired
     for partition, key in keys:
         if (plan := prepared.get(key)) and plan.next and plan.next <= until:
             expected.add(partition, (key[0], plan.next, key[2]))
-            if partition in fired_partitions:
+            if plan.next <= args["now"] - timedelta(microseconds=key[2]):
+                expected.discard(partition, key)  # old keys would fill the `limit` of the next batches
+            if has_held or (partition, plan.fire) in fired:
                 due_again.add((partition, plan.next))
     result.next_due.extend(Due(partition=partition, fire_at=at, count=1) for partition, at in due_again)
     return unplanned
 
 
-def _plan_arrays(plans: dict[Key, CatchUpDecision]) -> dict[str, str]:
-    gaps = [plan.gap for plan in plans.values()]
+def _fire_missed(
+    conn: Connection,
+    plans: PlanCache,
+    args: dict[str, Any],
+    result: FiringResult,
+    until: datetime,
+    budget: int,
+) -> None:
+    """Fire further times of the schedules that are still due, with an equal share of `budget` for each trigger."""
+    now = args["now"]
+    behind = {(due.partition, due.fire_at) for due in result.next_due if due.fire_at <= now}
+    if not behind or (share := budget // result.due - 1) < 1:
+        return
+    expected = plans.expected.due({partition for partition, _ in behind}, now, args["limit"])
+    keys = [(partition, key) for partition, key in expected if (partition, key[1]) in behind]
+    missed = {key: plans.missed(conn, key, now, share) for key in {key for _, key in keys}}
+    if not (rows := [(key, plan) for key, times in missed.items() for plan in times]):
+        return
+    advanced: set[tuple[int, Key]] = set()
+    for row in named_rows(conn, creation.FIRE_MISSED, {**args, **_plan_arrays(rows)}):
+        match row.kind:
+            case "run":
+                result.runs.append(queued_run(row))
+            case "advanced":
+                advanced.add((row.partition_id, (row.number, row.scheduled_at, row.attempt)))
+            case "due":
+                result.due += row.number
+            case "held":
+                result.awaiting_permit += row.number
+    passed = {(p, key[1]) for p, key in advanced} - {(p, key[1]) for p, key in set(keys) - advanced}
+    result.next_due = [due for due in result.next_due if (due.partition, due.fire_at) not in passed]
+    for partition, key in advanced:
+        plans.expected.discard(partition, key)
+        if (following := missed[key][-1].next) and following <= until:
+            plans.expected.add(partition, (key[0], following, key[2]))
+            result.next_due.append(Due(partition=partition, fire_at=following, count=1))
+
+
+def _plan_arrays(rows: Collection[tuple[Key, CatchUpDecision]]) -> dict[str, str]:
+    keys, plans = [key for key, _ in rows], [plan for _, plan in rows]
+    gaps = [plan.gap for plan in plans]
     return {
-        "spec_ids": array([spec_id for spec_id, _, _ in plans]),
-        "scheduled_times": array([scheduled_at for _, scheduled_at, _ in plans]),
-        "jitters": array([jitter_us for _, _, jitter_us in plans]),
-        "fires": array([plan.fire for plan in plans.values()]),
-        "nexts": array([plan.next for plan in plans.values()]),
+        "spec_ids": array([spec_id for spec_id, _, _ in keys]),
+        "scheduled_times": array([scheduled_at for _, scheduled_at, _ in keys]),
+        "jitters": array([jitter_us for _, _, jitter_us in keys]),
+        "fires": array([plan.fire for plan in plans]),
+        "nexts": array([plan.next for plan in plans]),
         "gap_firsts": array([gap.first if gap else None for gap in gaps]),
         "gap_lasts": array([gap.last if gap else None for gap in gaps]),
         "gap_counts": array([gap.count if gap else None for gap in gaps]),

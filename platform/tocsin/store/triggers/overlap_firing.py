@@ -20,7 +20,7 @@ replaced, replaces no other run, and takes no place in the queue. A scheduled ru
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -73,6 +73,7 @@ class _Job:
     limit: Limit
     limit_key: str | None  # stored key of the concurrency limit that its runs wait for
     after: dict[str, Any] | None = None  # upstream jobs that its scheduled runs wait for
+    jitter_us: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +86,7 @@ class _Candidate:
     is_requested: bool = False
     is_scheduled: bool = True  # the schedule has created it
     jitter_us: int = 0  # of the trigger of a new run
+    is_further: bool = False  # a missed time after the first one that this transaction fires
 
 
 class _Live(NamedTuple):
@@ -113,9 +115,12 @@ class OverlapResult:
 
 
 def fire_with_overlap_policy(
-    conn: Connection, plans: PlanCache, days: Days, args: dict[str, Any]
+    conn: Connection, plans: PlanCache, days: Days, args: dict[str, Any], budget: int = 0
 ) -> OverlapResult:
-    """Fire the due triggers of jobs with an overlap policy; those of existing runs only on these days."""
+    """Fire the due triggers of jobs with an overlap policy; those of existing runs only on these days.
+
+    Each trigger has an equal share of `budget` for its missed times.
+    """
     result = OverlapResult()
     cursor = conn.cursor(row_factory=class_row(_Trigger))
     triggers = cursor.execute(days.bind(sql.LOCK_OVERLAP_TRIGGERS), args).fetchall()
@@ -149,13 +154,17 @@ def fire_with_overlap_policy(
             removed.append(trigger)
             result.stale += 1
         elif plan is not None:
-            runs: list[_Candidate] = []
-            _follow(trigger, plan, runs, removed, advanced, gaps)
-            if job.after is None:
-                candidates[key] += runs
-            elif plan.fire is not None:
-                since = plans.previous(trigger.spec_id or 0, plan.fire)
-                result.waiting += _hold_back(conn, trigger, job, plan.fire, since, args["now"])
+            further = []
+            if plan.next is not None and trigger.jitter_us == job.jitter_us:
+                following = (trigger.spec_id or 0, plan.next, trigger.jitter_us)
+                further = plans.missed(conn, following, args["now"], budget // len(triggers) - 1)
+            result.due += len(further)
+            for run in _follow(trigger, [plan, *further], removed, advanced, gaps):
+                if job.after is None:
+                    candidates[key].append(run)
+                else:
+                    since = plans.previous(trigger.spec_id or 0, run.scheduled_at)
+                    result.waiting += _hold_back(conn, trigger, job, run.scheduled_at, since, args["now"])
     _move(conn, removed, advanced)
     result.advanced = [(trigger.partition, following) for trigger, following in advanced]
     result.excluded = sum(1 for _, plan in gaps if plan.gap and plan.gap.reason)
@@ -183,20 +192,19 @@ def _hold_back(
 
 def _follow(
     trigger: _Trigger,
-    plan: CatchUpDecision,
-    candidates: list[_Candidate],
+    plans: Sequence[CatchUpDecision],
     removed: list[_Trigger],
     advanced: list[tuple[_Trigger, datetime]],
     gaps: list[tuple[_Trigger, CatchUpDecision]],
-) -> None:
-    if plan.fire is not None:
-        candidates.append(_Candidate(plan.fire, None, jitter_us=trigger.jitter_us))
-    if plan.gap is not None:
-        gaps.append((trigger, plan))
-    if plan.next is None:
+) -> list[_Candidate]:
+    """Note the effects of a trigger's consecutive plans, and return their runs."""
+    gaps += [(trigger, plan) for plan in plans if plan.gap is not None]
+    if plans[-1].next is None:
         removed.append(trigger)
     else:
-        advanced.append((trigger, plan.next))
+        advanced.append((trigger, plans[-1].next))
+    times = [plan.fire for plan in plans if plan.fire is not None]
+    return [_Candidate(at, None, jitter_us=trigger.jitter_us, is_further=at > times[0]) for at in times]
 
 
 def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[str]) -> dict[JobKey, _Job]:
@@ -215,6 +223,7 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
             ),
             limit_key=row.limit_key,
             after=row.after,
+            jitter_us=row.jitter_us,
         )
         for row in named_rows(conn, sql.LOCK_JOBS, {**keys, "teams": list(teams)})
     }
@@ -324,11 +333,11 @@ def _admit(
     awaiting_permit: list[tuple[Any, ...]] = []
     new: list[tuple[Any, ...]] = []
     old: list[tuple[Any, ...]] = []
-    overflowing: list[JobKey] = []
+    overflowing: Counter[JobKey] = Counter()
     dropped: list[tuple[Any, ...]] = []
     for key, runs in candidates.items():
         job, counts = jobs[key], live.get(key, _Live())
-        is_full = counts.waiting >= max(MAX_LATE_RUNS, job.limit.queue_size)
+        room = max(MAX_LATE_RUNS, job.limit.queue_size) - counts.waiting
         for candidate, verdict in _verdicts(job.limit, counts, runs):
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
@@ -339,7 +348,8 @@ def _admit(
                 dropped.append(row[:3])
             if candidate.status is None:
                 new.append((*row, job.version, job.tier, job.task_kind, candidate.jitter_us))
-                overflowing += [key] if is_full and status is RunStatus.WAITING else []
+                room -= status is RunStatus.WAITING
+                overflowing[key] += room < 0 and status is RunStatus.WAITING
             else:
                 old.append((*row, candidate.fire_at))
     for statement, rows, names in (
@@ -351,7 +361,10 @@ def _admit(
         columns = dict(zip(names, (list(column) for column in zip(*rows, strict=True)), strict=True))
         for row in named_rows(conn, statement, {**columns, "now": now}):
             _count(row, jobs, result)
-    result.skipped += _drop_oldest(conn, overflowing, now)
+    for number in range(max(overflowing.values(), default=0)):
+        result.skipped += _drop_oldest(
+            conn, [key for key, count in overflowing.items() if count > number], now
+        )
     if dropped:
         conn.execute(sql.REPORT_SKIPPED, (now, *map(list, zip(*dropped, strict=True))))
     if awaiting_permit:
@@ -368,11 +381,17 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     # Released runs go before new ones, unless the newest run replaces the others.
     replaces = limit.overlap is Overlap.CANCEL_RUNNING
     runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
+    runs = runs if replaces else sorted(runs, key=lambda run: run.is_further)
     regular, requested = ([run for run in runs if run.is_requested is value] for value in (False, True))
     is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
     waits = [run.status == RunStatus.WAITING for run in regular]
     active = live.active + live.active_requested
-    verdicts = admit(limit, active, live.waiting, waits, is_overtaken=is_overtaken)
+    # Missed times arrive one after the other, also in one transaction: the oldest one starts first.
+    together = len(regular) - (0 if replaces else sum(run.is_further for run in regular))
+    verdicts = admit(limit, active, live.waiting, waits[:together], is_overtaken=is_overtaken)
+    for _ in regular[together:]:
+        waiting = live.waiting - sum(waits) + verdicts.count(Admission.WAITING)
+        verdicts += admit(limit, active + verdicts.count(Admission.QUEUED), waiting, [False])
     verdicts = [
         Admission.WAITING if _waits_instead(limit, live, run, verdict) else verdict
         for run, verdict in zip(regular, verdicts, strict=True)
@@ -400,8 +419,6 @@ def _is_notified(limit: Limit, live: _Live, verdict: Admission, now: datetime) -
 
 def _drop_oldest(conn: Connection, keys: Sequence[JobKey], now: datetime) -> int:
     """Make room among the late runs of these jobs; return the number of skipped runs."""
-    if not keys:
-        return 0
     days = live_runs.days_of_jobs(conn, [job_id for _, job_id in keys])
     error = f"no worker had started it when {MAX_LATE_RUNS} later runs were waiting"
     arguments = {"partitions": [p for p, _ in keys], "jobs": [j for _, j in keys], "now": now, "error": error}

@@ -29,6 +29,7 @@ from tocsin.store.shards.arrays import array
 log = logging.getLogger(__name__)
 Key = tuple[int, datetime, int]  # spec_id, scheduled time, and the longest jitter in microseconds
 
+MAX_MISSED_TIMES = 100  # of one job in one transaction
 _UNREADABLE = (TocsinError, ValidationError, KeyError, TypeError)
 
 # Index: specs_pkey. Cost: one probe per spec, only the first time that a process needs it.
@@ -86,6 +87,10 @@ class ExpectedKeys:
         """Expect a trigger with this key in the partition."""
         self._keys[partition].add(key)
 
+    def discard(self, partition: int, key: Key) -> None:
+        """Stop expecting this key in the partition."""
+        self._keys[partition].discard(key)
+
     def due(self, partitions: Iterable[int], now: datetime, limit: int) -> list[tuple[int, Key]]:
         """Return the oldest due keys of each partition, at most `limit` of each."""
         due_keys: list[tuple[int, Key]] = []
@@ -118,6 +123,25 @@ class PlanCache:
         self.failed |= requested - prepared.keys()
         self._make_days(conn, prepared.values())
         return prepared
+
+    def missed(
+        self, conn: psycopg.Connection[Any], key: Key, now: datetime, count: int
+    ) -> list[CatchUpDecision]:
+        """Return the plans of up to `count` consecutive times from this key on, which are due with any jitter.
+
+        The list ends before a gap, before the schedule's last time, and with the day, which limits the locked tables.
+        """
+        spec_id, at, jitter_us = key
+        day, due_until = days.day_of(at), now - timedelta(microseconds=jitter_us)
+        plans: list[CatchUpDecision] = []
+        while len(plans) < min(count, MAX_MISSED_TIMES) and at <= due_until and days.day_of(at) == day:
+            plan = self._plan((spec_id, at, jitter_us), now)
+            if plan is None or plan.gap is not None or plan.next is None:
+                break
+            plans.append(plan)
+            at = plan.next
+        self._make_days(conn, plans)
+        return plans
 
     def forget_days(self) -> None:
         """Forget which day partitions exist: the database may have been restored from an older backup."""

@@ -70,7 +70,7 @@ CROSS JOIN LATERAL (
 LOCK_JOBS = f"""
 SELECT j.partition_id, j.job_id, j.name, j.tier, j.task_kind, j.version,
        NOT j.paused AND j.deleted_at IS NULL AS active, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool,
-       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after
+       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after, j.jitter_us
 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[])) AS k (partition_id, job_id)
   ON j.partition_id = k.partition_id AND j.job_id = k.job_id
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j

@@ -7,7 +7,8 @@ from datetime import datetime, timedelta
 import pytest
 
 from tests.support.builder import Bench
-from tocsin.store.triggers.firing import fire
+from tocsin.store.triggers.firing import fire, look_ahead
+from tocsin.store.triggers.plans import PlanCache
 
 HALF_HOUR = timedelta(minutes=30)
 
@@ -93,3 +94,50 @@ def test_one_off_past_retention_is_a_gap(bench: Bench, mode: str) -> None:
     settle(bench)
     assert bench.runs(job) == []
     assert bench.gaps(job) == [(at, at, 1)]
+
+
+CHANGES = {
+    "none": "SELECT",
+    "jitter": "UPDATE jobs SET jitter_us = 500000; UPDATE triggers SET jitter_us = 500000",
+    "longer jitter": "UPDATE jobs SET jitter_us = 36e11, updated_at = '2000-01-01'",
+    "shared limit": "UPDATE jobs SET gate = 'partner'",
+    "upstream job": """UPDATE jobs SET extras = '{"after": {"jobs": ["extract"]}}'""",
+    "requested time": "INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, job_version, tier, task_kind,"
+    " created_at, finished_at) SELECT partition_id, job_id, scheduled_at + interval '1 h', 'succeeded', 'backfill', 1,"
+    " 'default', 'http', now(), now() FROM triggers",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overlap", ["allow", "skip", "queue", "queue_one"])
+def test_firing_missed_times_together_equals_firing_them_in_turn(bench: Bench, overlap: str) -> None:
+    job, _ = past_job(bench, "all", overlap, back=timedelta(minutes=135))
+
+    def outcome(change: str, budget: int) -> tuple[object, ...]:
+        plans, sent = PlanCache(), []
+        with bench.conn.transaction(force_rollback=True):
+            bench.conn.execute(change)
+            while (result := fire(bench.conn, plans, bench.owned, limit=100, budget=budget)).due:
+                sent += result.runs
+            return (
+                sorted(sent, key=lambda run: run.key.scheduled_at),
+                bench.runs(
+                    job, "scheduled_at, status, reason, origin, attempt, job_version, limited, account"
+                ),
+                bench.triggers(job, "scheduled_at, fire_at, jitter_us"),
+                bench.conn.execute("SELECT scheduled_at, gate FROM gate_queue ORDER BY 1").fetchall(),
+            )
+
+    for name, change in CHANGES.items():
+        assert outcome(change, 100) == outcome(change, 0), name
+
+
+@pytest.mark.parametrize("change", ["none", "shared limit"])
+def test_late_job_is_due_again_only_at_its_next_time(bench: Bench, change: str) -> None:
+    """Without this entry the job waits for a look ahead; older entries would keep its partition first in turn."""
+    _, scheduled_times = past_job(bench, "all", "allow", back=timedelta(minutes=135))
+    bench.conn.execute(CHANGES[change])
+    look_ahead(bench.conn, bench.plans, list(bench.owned), 5.0)
+    for following in scheduled_times[1:]:
+        result = fire(bench.conn, bench.plans, bench.owned, limit=100)
+        assert [due.fire_at for due in result.next_due] == [following]
