@@ -19,7 +19,8 @@ stale         an arrival that matches only an older schedule: an edit, pause or 
 double        the same attempt of a run arrived twice, or two runs exist for one scheduled time
 unjustified   a retry although the target had not failed, or no fault could have cost the worker its lease, or
               the previous attempt has no recorded end
-overlap       two concurrent runs of a job under `skip` or `queue`, although the first run's attempt was not lost
+overlap       two concurrent runs of a job under `skip` or `queue`, although the first run's attempt was not lost;
+              or under `skip` a missed time ran that the run before it would have overlapped without the outage
 usurped       a run was created by a node that did not own its partition then (detected by a database trigger)
 stuck         a run is not final, or a trigger is overdue, when the cluster is idle
 wrong         the outcome of a run contradicts its target's responses
@@ -40,6 +41,7 @@ from chaos.history import DROPPING, Arrival, Change, History, Job, Run, schedule
 from chaos.times import BURST, LATE, PATIENCE, concerning, outside, unjustified
 
 _SAME = 1000  # microseconds within which two runs count as having the same scheduled time
+_REPLAY_TOLERANCE = 0.2  # seconds
 FINAL = {"succeeded", "failed", "cancelled", "skipped"}
 VERDICTS = (
     "missed", "unaccounted", "early", "premature", "late", "phantom", "stale", "double", "unjustified", "overlap", "usurped", "stuck", "wrong",
@@ -109,6 +111,7 @@ class _Judge:
         yield from self._times()
         yield from self._repeated()
         yield from self._overlaps()
+        yield from self._replays()
         yield from self._ends()
 
     def _finding(self, verdict: str, scheduled_us: int, detail: str) -> Finding:
@@ -247,6 +250,16 @@ class _Judge:
             if before.run != after.run and after.at < before.at + self.job.seconds - 0.05 and not lost:
                 detail = f"arrived {after.at - before.at:.3f} s after {before.scheduled_us}, which takes {self.job.seconds} s"
                 yield self._finding("overlap", after.scheduled_us, detail)
+
+    def _replays(self) -> Iterator[Finding]:
+        if self.job.kind != "skip":
+            return
+        scheduled = {n for n, run in self.rows.items() if run.origin == "schedule"}
+        for earlier, later in pairwise(sorted(self.by_run.keys() & scheduled)):
+            has_waited = self.by_run[earlier][0].at > later / 1e6 + LATE
+            if has_waited and (later - earlier) / 1e6 < self.job.seconds - _REPLAY_TOLERANCE:
+                detail = f"a missed time ran, although {earlier} takes {self.job.seconds} s"
+                yield self._finding("overlap", later, detail)
 
     def _ends(self) -> Iterator[Finding]:
         for scheduled_us, run in self.rows.items():

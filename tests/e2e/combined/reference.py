@@ -6,6 +6,7 @@ It imports nothing, and acts only when `settle` is called. Times are seconds fro
 # fmt: off
 HOUR, DAY, NEVER = 3600, 86400, 10**9
 WAIT, RETRY, RETENTION, QUEUE_LIMIT = 10 * HOUR, 2 * HOUR, 2 * DAY, 2
+MAX_PAUSE, LOOK_BACK = 10, 2 * DAY  # between two runs of a backlog under `skip`, and between their times
 LEVELS = {"start": 3 * HOUR, "succeed": 9 * HOUR}
 ENDED, ACTIVE = ("succeeded", "failed", "cancelled", "skipped"), ("queued", "running", "retry", "recalled")
 LOST_TIMES = ("missed", "upstream", "queue_full", "overlap")
@@ -43,7 +44,7 @@ class Run:
         self.key, self.kind, self.pool, self.is_requested, self.continues = at, job.kind, job.pool, False, False
         self.origin, self.wait_until = "schedule" if fired else "manual", now + WAIT
         self.counted, self.is_replaced, self.released = fired and job.overlap != "allow", False, None
-        self.period = job.period(at)
+        self.period, self.first = job.period(at), self.last if fired else None  # while a record has that start
         self.last.waits.append(("late_node", now))
 
     last = property(lambda self: self.all[-1])
@@ -85,6 +86,28 @@ class Job:
 
     def counted(self, *states):
         return [run for run in self.in_order() if run.counted and run.state in states]
+
+    def previous(self, at):
+        """Return the last scheduled run before this time that has begun, in a list."""
+        runs = [run for time, run in sorted(self.runs.items()) if at - LOOK_BACK <= time < at and run.first]
+        return [run for run in runs if run.first.started != NEVER][-1:] if self.overlap == "skip" and not self.after else []
+
+    def skip_overlapped(self, released, now):
+        """Skip the waiting runs that would have overlapped had the previous run started on time."""
+        times = [run.at for run in released if run.fired]
+        skipped = [run for other in (self.previous(times[0]) if times else ()) for run in self.counted("overlap")
+                   if run.fired and not run.is_requested
+                   and times[0] <= run.at < other.at + min(other.first.ended, now) - other.first.started]
+        for run in skipped:
+            run.last.state, run.last.reason, run.last.ended = "skipped", "overlap", now
+        return skipped
+
+    def is_in_backlog(self, at, fresh):
+        """Return whether a new time was due during the last run of a backlog, or in the pause after it."""
+        times = [run.at for run in self.in_order() if run.counted and run.fired and not run.is_requested
+                 and run.state not in ENDED and run.last.started == NEVER and run not in fresh]
+        return any(times[0] <= run.first.started <= at + self.jitter and at < run.first.ended + MAX_PAUSE < NEVER
+                   for run in (self.previous(times[0]) if times else ()))
 
     def release_next(self, now):  # a requested run has the turn of its request
         waiting = sorted(self.counted("overlap"), key=lambda run: run.request if run.is_requested else (run.key,))
@@ -190,6 +213,7 @@ class Model:
             if by != "redrive" and run.kind == "workflow" and run.state != "skipped":  # a new run has no permit
                 run.key, run.origin, run.continues = self.now, by, by == "repair"
                 self.permit = None if self.permit is run else self.permit
+            run.first = None if run.key == run.at else run.first
             run.all.append(Execution(self.now))
         run.counted, run.is_replaced, run.is_requested = job.overlap != "allow", False, True
         run.request = self.requests = self.now, self.requests[1] + 1
@@ -338,6 +362,7 @@ class Model:
 
     def admit(self, job, arriving, fresh):
         requested, arriving = ([run for run in arriving if run.is_requested == value] for value in (True, False))
+        skipped = job.skip_overlapped([run for run in arriving if run.state == "overlap"], self.now)
         if job.overlap == "cancel_running" and arriving:
             for run in job.counted(*ACTIVE, "overlap") + arriving:
                 if run.at < arriving[-1].at and not run.is_requested:
@@ -353,7 +378,7 @@ class Model:
         regular = [run for run in job.counted(*ACTIVE) if not run.is_requested]
         is_behind_request = job.counted(*ACTIVE) and not regular
         for number, run in enumerate(new, start=min(room - len(new), 0)):
-            overlaps = any(other.last.started <= run.at + job.jitter for other in regular)
+            overlaps = any(other.last.started <= run.at + job.jitter for other in regular) or job.is_in_backlog(run.at, fresh)
             if number < 0 and not is_behind_request and (job.overlap != "skip" or overlaps or run not in fresh):
                 is_hanging = any(other.last.started < self.now - HOUR for other in regular)
                 run.last.is_notified = job.overlap == "queue" or (is_hanging and job.overlap != "cancel_running")
@@ -362,6 +387,8 @@ class Model:
                 self.send(run, "queued" if is_free and number == 0 else "overlap")
         for run in sorted(requested, key=lambda run: job.overlap != "cancel_running" and run.state != "overlap"):
             self.send(run, "overlap" if job.counted(*ACTIVE) else "queued")
+        if skipped:
+            job.release_next(self.now)
 
     def work(self):
         exhausted = []

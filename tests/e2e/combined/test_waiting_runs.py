@@ -202,6 +202,50 @@ def test_catch_up_decides_under_skip(tocsin: Deployment, absent, mode, expected)
     assert called_hours(tocsin) == expected
 
 
+def end_run(tocsin: Deployment, after: timedelta) -> None:
+    """End the hanging run of job `a` after this time; the node has not yet sent the next one."""
+    tocsin.at(tocsin.clock.now + after)
+    tocsin.behaviour["a"] = "succeed"
+    tocsin.work()
+    tocsin.behaviour["a"] = "hang"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("duration", "expected"), [(2.4, [0, 3, 6, 9, 23]), (0.3, [*range(10), 24])])
+def test_skip_runs_only_the_missed_times_that_it_would_have_run(
+    tocsin: Deployment, duration, expected
+) -> None:
+    """The period is a second, and 1.2 s pass between two runs. No time joins the backlog."""
+    schedule = {"every": "1s", "start": START.isoformat(), "anchor": START.isoformat()}
+    tocsin.job("a", schedule, "hang", concurrency="skip", catchUp="all")
+    tocsin.at(START + 9.55 * SECOND)
+    for _ in expected[:-1]:
+        end_run(tocsin, duration * SECOND)
+        tocsin.at(tocsin.clock.now + (1.2 if len(tocsin.calls) < len(expected) - 1 else 0.9) * SECOND)
+    assert [call.scheduled_at.second for call in tocsin.calls] == expected
+    assert "waiting" not in tocsin.statuses("a")
+    assert tocsin.why("a", START + 10 * SECOND)["code"] == "overlap"
+
+
+@pytest.mark.slow
+def test_skip_catches_up_as_many_times_as_its_max_allows(tocsin: Deployment) -> None:
+    tocsin.job("a", HOURLY, "hang", concurrency={"overlap": "skip", "max": 2}, catchUp="all")
+    tocsin.at(START + 4 * HOUR + MINUTE)
+    end_run(tocsin, 150 * MINUTE)
+    tocsin.settle()
+    assert called_hours(tocsin) == [0, 1, 3, 4]
+
+
+@pytest.mark.slow
+def test_skip_loses_no_time_in_an_outage_between_two_late_runs(tocsin: Deployment) -> None:
+    tocsin.job("a", HOURLY, "hang", concurrency="skip", catchUp="all")
+    tocsin.at(START + 2 * HOUR + MINUTE)
+    end_run(tocsin, 50 * MINUTE)
+    tocsin.behaviour["a"] = "succeed"
+    tocsin.at(START + 4 * HOUR + MINUTE)
+    assert called_hours(tocsin) == [0, 1, 2, 3, 4]
+
+
 @pytest.mark.slow
 def test_late_runs_over_the_limit_are_notified(tocsin: Deployment, monkeypatch) -> None:
     monkeypatch.setattr(overlap_firing, "MAX_LATE_RUNS", 2)

@@ -107,6 +107,16 @@ def test_overlapping_runs_are_a_violation(kind: str) -> None:
     assert verdicts(history) == set()
 
 
+def test_skip_job_must_not_run_a_missed_time_that_it_would_have_skipped() -> None:
+    history = sound("skip", seconds=12)
+    history.faults = [Fault(kind="outage", target="all nodes and workers", start=START + 5, end=START + 40)]
+    history.arrivals = [arrival(10, delay=31), arrival(20, delay=34), arrival(30, delay=37)]
+    assert verdicts(history) == {"overlap"}
+    history.runs[1] = run(20, "skipped", reason="overlap")
+    history.arrivals = [arrival(10, delay=31), arrival(30, delay=24)]
+    assert verdicts(history) == set()
+
+
 def test_skip_needs_something_that_was_going_on() -> None:
     history = sound("skip", seconds=8)
     history.runs[1] = run(20, "skipped", reason="overlap")

@@ -56,3 +56,13 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[]) AS k (partition_id, job_id
 ) oldest
 WHERE x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = oldest.scheduled_at AND ON_DAYS(x.scheduled_at)
 """
+
+# Index: runs_pkey. Policy `skip`: ends the waiting runs of each job from `first` to before `free_at`; see
+# `store/triggers/skip_backlog.py`. A remaining trigger has no effect.
+SKIP_OVERLAPPED = f"""
+UPDATE runs r SET status = 'skipped', reason = 'overlap', finished_at = %s
+FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::timestamptz[]) AS k (partition_id, job_id, first, free_at)
+WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at >= k.first AND r.scheduled_at < k.free_at
+  AND ON_DAYS(r.scheduled_at) AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule' AND NOT {IS_REQUESTED}
+RETURNING r.partition_id, r.job_id, r.scheduled_at
+"""

@@ -13,6 +13,7 @@ still wait for a concurrency limit of its team: then its status is `scheduled`.
 
 Under `skip`, a scheduled time is dropped only for runs that had begun when it was due. Behind a run that is late
 itself it waits, so that after an outage the catch-up policy decides (`store/attempts/overdue.py`).
+`skip_backlog.py` limits these waiting runs.
 
 A requested run (`store/runs/requested_runs.py`) waits for its turn under every policy. It is never skipped or
 replaced, replaces no other run, and takes no place in the queue. A scheduled run waits behind it under every policy.
@@ -35,15 +36,16 @@ from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_requested
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema import live_runs
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import cancellation, creation, queueing
-from tocsin.store.triggers import sql
+from tocsin.store.triggers import skip_backlog, sql
 from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
+from tocsin.store.triggers.skip_backlog import Backlog, JobKey
 
-JobKey = tuple[int, UUID]
 MAX_LATE_RUNS = 1000  # runs that wait although their job's policy has no room for them
 HANGING = timedelta(hours=1)  # a run that is skipped for one of this age is notified
 
@@ -75,6 +77,11 @@ class _Job:
     after: dict[str, Any] | None = None  # upstream jobs that its scheduled runs wait for
     jitter_us: int = 0
 
+    @property
+    def has_backlog_limits(self) -> bool:
+        """Return whether `skip_backlog` applies. A run with `after` has no time at which it would have started."""
+        return self.limit.overlap is Overlap.SKIP and self.after is None
+
 
 @dataclass(frozen=True, slots=True)
 class _Candidate:
@@ -97,6 +104,8 @@ class _Live(NamedTuple):
     waiting: int = 0
     newest: datetime | None = None
     start_times: Sequence[datetime] = ()
+    oldest_unbegun: datetime | None = None  # of the scheduled runs
+    busy_periods: Sequence[tuple[datetime, datetime]] = ()  # of ended runs; see `skip_backlog.busy_periods`
 
 
 @dataclass(slots=True)
@@ -169,10 +178,37 @@ def fire_with_overlap_policy(
     result.advanced = [(trigger.partition, following) for trigger, following in advanced]
     result.excluded = sum(1 for _, plan in gaps if plan.gap and plan.gap.reason)
     result.gaps = _record(conn, gaps) - result.excluded
+    shortened = _skip_overlapped(conn, jobs, candidates, args["now"], result)
     to_admit = {key: runs for key, runs in candidates.items() if runs}
     _replace(conn, jobs, to_admit, args["now"])
     _admit(conn, jobs, to_admit, args["now"], result)
+    if shortened and conn.execute(RELEASE_OF_JOBS, [*map(list, zip(*shortened, strict=True))]).rowcount:
+        result.advanced += [(partition, args["now"]) for partition, _ in shortened]
     return result
+
+
+def _skip_overlapped(
+    conn: Connection,
+    jobs: dict[JobKey, _Job],
+    candidates: dict[JobKey, list[_Candidate]],
+    now: datetime,
+    result: OverlapResult,
+) -> set[JobKey]:
+    """Under `skip`: end released and waiting runs that would have overlapped; return their jobs."""
+    backlogs = {}
+    for key, runs in candidates.items():
+        released = [
+            run.scheduled_at
+            for run in runs
+            if run.status == RunStatus.WAITING and run.is_scheduled and not run.is_requested
+        ]
+        if released and jobs[key].has_backlog_limits:
+            backlogs[key] = Backlog(min(released), jobs[key].limit.max_running)
+    skipped = set(skip_backlog.skip_overlapped(conn, backlogs, now))
+    result.skipped += len(skipped)
+    for key in backlogs:
+        candidates[key] = [run for run in candidates[key] if (*key, run.scheduled_at) not in skipped]
+    return {(partition, job_id) for partition, job_id, _ in skipped}
 
 
 def _hold_back(
@@ -330,6 +366,15 @@ def _admit(
     if not candidates:
         return
     live = _live(conn, candidates)
+    backlogs = {
+        key: Backlog(counts.oldest_unbegun, jobs[key].limit.max_running)
+        for key, counts in live.items()
+        if counts.oldest_unbegun
+        and jobs[key].has_backlog_limits
+        and any(run.status is None for run in candidates[key])
+    }
+    for key, periods in skip_backlog.busy_periods(conn, backlogs).items():
+        live[key] = live[key]._replace(busy_periods=periods)
     awaiting_permit: list[tuple[Any, ...]] = []
     new: list[tuple[Any, ...]] = []
     old: list[tuple[Any, ...]] = []
@@ -407,7 +452,8 @@ def _waits_instead(limit: Limit, live: _Live, run: _Candidate, verdict: Admissio
     if live.active_requested and live.active < limit.max_running:
         return True
     due_at = run.scheduled_at + timedelta(microseconds=run.jitter_us)
-    had_room = sum(start <= due_at for start in live.start_times) < limit.max_running
+    busy = sum(start <= due_at and run.scheduled_at < end for start, end in live.busy_periods)
+    had_room = busy + sum(start <= due_at for start in live.start_times) < limit.max_running
     return verdict is Admission.OVERLAP and run.status is None and had_room
 
 

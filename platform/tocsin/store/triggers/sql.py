@@ -84,7 +84,8 @@ SELECT r.partition_id, r.job_id, count(*) FILTER (WHERE {_IS_ACTIVE} AND is_requ
        count(*) FILTER (WHERE {_IS_ACTIVE} AND NOT is_requested),
        count(*) FILTER (WHERE r.status = 'waiting' AND NOT is_requested),
        max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT is_requested),
-       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}')
+       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}'),
+       min(r.scheduled_at) FILTER (WHERE r.origin = 'schedule' AND NOT {accounts.HAS_BEGUN} AND NOT is_requested)
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
 CROSS JOIN LATERAL (SELECT {IS_REQUESTED}) AS kind (is_requested)

@@ -1,0 +1,108 @@
+"""Limits for the backlog of a job with the overlap policy `skip`, whose missed times run one after the other.
+
+Both limits read the runs before the oldest one that has not begun:
+
+- A waiting run is skipped if those runs would still have been active at its time, had they started on time.
+- A new time is skipped between two runs of a backlog, as it is during them. Otherwise the backlog would feed itself.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from psycopg import Connection
+
+from tocsin.clock import to_micros
+from tocsin.ids import RunKey
+from tocsin.store.run_sql import accounts
+from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
+from tocsin.store.schema import live_runs
+from tocsin.store.shards.day_ranges import MAX_DAYS, Days, read_in_groups
+from tocsin.store.transitions import cancellation
+
+JobKey = tuple[int, UUID]
+_MAX_PAUSE = timedelta(seconds=10)  # between two runs of a backlog; a longer pause is another outage
+_TOLERANCE = timedelta(milliseconds=100)  # a duration includes the claim and the write of the result
+_LOOK_BACK_DAYS = 2
+
+# Index: runs_pkey, backwards. Cost: for each job, the runs that were skipped since the last ones that began.
+_PREVIOUS_RUNS = f"""
+SELECT k.partition_id, k.job_id, r.*
+FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::int4[]) AS k (partition_id, job_id, before, max_running)
+CROSS JOIN LATERAL (
+    SELECT r.scheduled_at, r.started_at, r.finished_at FROM runs r
+    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
+      AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
+      AND r.origin = 'schedule' AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
+    ORDER BY r.scheduled_at DESC LIMIT k.max_running
+) r
+"""
+
+
+class Backlog(NamedTuple):
+    """Time of a job's oldest scheduled run that has not begun, and the job's `max`."""
+
+    oldest: datetime
+    max_running: int
+
+
+class PreviousRun(NamedTuple):
+    """Scheduled run that has begun."""
+
+    scheduled_at: datetime
+    started_at: datetime
+    finished_at: datetime | None
+
+
+def skip_overlapped(
+    conn: Connection, backlogs: Mapping[JobKey, Backlog], now: datetime
+) -> list[tuple[int, UUID, datetime]]:
+    """Skip the waiting runs that would have overlapped without the delay, and return them. The jobs are locked."""
+    rows = []
+    for key, runs in _previous_runs(conn, backlogs).items():
+        free_at = (
+            min(run.scheduled_at + ((run.finished_at or now) - run.started_at) for run in runs) - _TOLERANCE
+        )
+        if len(runs) == backlogs[key].max_running and backlogs[key].oldest < free_at:
+            rows.append((*key, backlogs[key].oldest, free_at))
+    if not rows:
+        return []
+    days = live_runs.days_of_jobs(conn, [row[1] for row in rows])
+    return conn.execute(
+        days.bind(cancellation.SKIP_OVERLAPPED), (now, *map(list, zip(*rows, strict=True)))
+    ).fetchall()
+
+
+def busy_periods(
+    conn: Connection, backlogs: Mapping[JobKey, Backlog]
+) -> dict[JobKey, list[tuple[datetime, datetime]]]:
+    """Return for the last ended runs of each backlog their start, and until when the next run may follow."""
+    return {
+        key: [
+            (run.started_at, run.finished_at + _MAX_PAUSE)
+            for run in runs
+            if run.finished_at and backlogs[key].oldest <= run.started_at
+        ]
+        for key, runs in _previous_runs(conn, backlogs).items()
+    }
+
+
+def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict[JobKey, list[PreviousRun]]:
+    def read(keys: Sequence[JobKey]) -> list[Any]:
+        rows = [(*key, *backlogs[key]) for key in keys]
+        days = Days.of(row[2] - timedelta(days=back) for row in rows for back in range(_LOOK_BACK_DAYS + 1))
+        return conn.execute(days.bind(_PREVIOUS_RUNS), [*map(list, zip(*rows, strict=True))]).fetchall()
+
+    def run_key(key: JobKey) -> RunKey:
+        return RunKey(key[1], to_micros(backlogs[key].oldest))
+
+    runs = defaultdict(list)
+    for partition, job_id, *times in read_in_groups(
+        conn, list(backlogs), run_key, read, MAX_DAYS // (_LOOK_BACK_DAYS + 1)
+    ):
+        runs[partition, job_id].append(PreviousRun(*times))
+    return runs
