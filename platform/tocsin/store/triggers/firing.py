@@ -196,7 +196,7 @@ def _fire_schedules(
     unplanned: list[tuple[int, Key]] = []
     fired: set[tuple[int, datetime | None]] = set()
     held_before = result.awaiting_permit
-    for row in named_rows(conn, statement, {**args, **_plan_arrays(prepared.items())}):
+    for row in named_rows(conn, statement, {**args, **_plan_arrays(prepared)}):
         match row.kind:
             case "run":
                 result.runs.append(queued_run(row))
@@ -245,7 +245,7 @@ def _fire_missed(
     if not (rows := [(key, plan) for key, times in missed.items() for plan in times]):
         return
     advanced: set[tuple[int, Key]] = set()
-    for row in named_rows(conn, creation.FIRE_MISSED, {**args, **_plan_arrays(rows)}):
+    for row in named_rows(conn, creation.FIRE_MISSED, {**args, **_row_arrays(rows)}):
         match row.kind:
             case "run":
                 result.runs.append(queued_run(row))
@@ -264,7 +264,11 @@ def _fire_missed(
             result.next_due.append(Due(partition=partition, fire_at=following, count=1))
 
 
-def _plan_arrays(rows: Collection[tuple[Key, CatchUpDecision]]) -> dict[str, str]:
+def _plan_arrays(plans: dict[Key, CatchUpDecision]) -> dict[str, str]:
+    return _row_arrays(plans.items())
+
+
+def _row_arrays(rows: Collection[tuple[Key, CatchUpDecision]]) -> dict[str, str]:
     keys, plans = [key for key, _ in rows], [plan for _, plan in rows]
     gaps = [plan.gap for plan in plans]
     return {
