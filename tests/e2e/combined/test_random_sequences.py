@@ -519,6 +519,28 @@ def test_five_sequences_agree_with_the_model(tocsin: Deployment) -> None:
     assert check(tocsin, 21, 5)["sequence"] >= 5
 
 
+@pytest.mark.slow
+def test_backlog_under_skip_agrees_with_the_model(tocsin: Deployment) -> None:
+    """Few random sequences have a late run that outlasts the period while other runs wait."""
+    fields = {
+        "calendar": Calendar((0, 6, 12, 18), 1, (), None), "after": [], "when": "success", "overlap": "skip",
+        "catch_up": "all", "window": 60, "jitter": 0, "kind": "http", "has_levels": True, "notifies": False,
+        "behaviour": "hang",
+    }  # fmt: skip
+    sequence = Sequence(tocsin, Counter())
+    sequence.create(
+        [fields, fields | {"kind": "workflow"}, fields | {"jitter": reference.HOUR}], list(CREATIONS)
+    )
+    for step in (partial(sequence.outage, 4), sequence.advance):
+        step()
+        sequence.agree()
+    for name in NAMES:
+        sequence.target_changes(name, "succeed")
+        sequence.agree()
+    assert tocsin.statuses("a") == ["succeeded", "skipped", "succeeded", "succeeded", "skipped"]
+    sequence.teardown()
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(100, 180, 4))
 def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
