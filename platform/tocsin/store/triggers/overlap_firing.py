@@ -13,6 +13,7 @@ still wait for a concurrency limit of its team: then its status is `scheduled`.
 
 Under `skip`, a scheduled time is dropped only for runs that had begun when it was due. Behind a run that is late
 itself it waits, so that after an outage the catch-up policy decides (`store/attempts/overdue.py`).
+`skip_backlog.py` limits these waiting runs.
 
 A requested run (`store/runs/requested_runs.py`) waits for its turn under every policy. It is never skipped or
 replaced, replaces no other run, and takes no place in the queue. A scheduled run waits behind it under every policy.
@@ -20,7 +21,7 @@ replaced, replaces no other run, and takes no place in the queue. A scheduled ru
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -35,15 +36,16 @@ from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_requested
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema import live_runs
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import cancellation, creation, queueing
-from tocsin.store.triggers import lead, sql
+from tocsin.store.triggers import lead, skip_backlog, sql
 from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
+from tocsin.store.triggers.skip_backlog import Backlog, JobKey
 
-JobKey = tuple[int, UUID]
 MAX_LATE_RUNS = 1000  # runs that wait although their job's policy has no room for them
 _RETRY_LOCKED = timedelta(milliseconds=20)
 HANGING = timedelta(hours=1)  # a run that is skipped for one of this age is notified
@@ -74,6 +76,12 @@ class _Job:
     limit: Limit
     limit_key: str | None  # stored key of the concurrency limit that its runs wait for
     after: dict[str, Any] | None = None  # upstream jobs that its scheduled runs wait for
+    jitter_us: int = 0
+
+    @property
+    def has_backlog_limits(self) -> bool:
+        """Return whether `skip_backlog` applies. A run with `after` has no time at which it would have started."""
+        return self.limit.overlap is Overlap.SKIP and self.after is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +94,7 @@ class _Candidate:
     is_requested: bool = False
     is_scheduled: bool = True  # the schedule has created it
     jitter_us: int = 0  # of the trigger of a new run
+    is_further: bool = False  # a missed time after the first one that this transaction fires
 
 
 class _Live(NamedTuple):
@@ -96,6 +105,8 @@ class _Live(NamedTuple):
     waiting: int = 0
     newest: datetime | None = None
     start_times: Sequence[datetime] = ()
+    oldest_unbegun: datetime | None = None  # of the scheduled runs
+    busy_periods: Sequence[tuple[datetime, datetime]] = ()  # of ended runs; see `skip_backlog.busy_periods`
 
 
 @dataclass(slots=True)
@@ -114,9 +125,12 @@ class OverlapResult:
 
 
 def fire_with_overlap_policy(
-    conn: Connection, plans: PlanCache, days: Days, args: dict[str, Any]
+    conn: Connection, plans: PlanCache, days: Days, args: dict[str, Any], budget: int = 0
 ) -> OverlapResult:
-    """Fire the due triggers of jobs with an overlap policy; those of existing runs only on these days."""
+    """Fire the due triggers of jobs with an overlap policy; those of existing runs only on these days.
+
+    Each trigger has an equal share of `budget` for its missed times.
+    """
     result = OverlapResult()
     cursor = conn.cursor(row_factory=class_row(_Trigger))
     triggers = cursor.execute(days.bind(sql.LOCK_OVERLAP_TRIGGERS), args).fetchall()
@@ -151,20 +165,27 @@ def fire_with_overlap_policy(
             removed.append(trigger)
             result.stale += 1
         elif plan is not None:
-            runs: list[_Candidate] = []
-            _follow(trigger, plan, runs, removed, advanced, gaps)
-            if job.after is None:
-                candidates[key] += runs
-            elif plan.fire is not None:
-                since = plans.previous(trigger.spec_id or 0, plan.fire)
-                result.waiting += _hold_back(conn, trigger, job, plan.fire, since, args["now"])
+            further = []
+            if plan.next is not None and trigger.jitter_us == job.jitter_us:
+                following = (trigger.spec_id or 0, plan.next, trigger.jitter_us)
+                further = plans.missed(conn, following, args["now"], budget // len(triggers) - 1)
+            result.due += len(further)
+            for run in _follow(trigger, [plan, *further], removed, advanced, gaps):
+                if job.after is None:
+                    candidates[key].append(run)
+                else:
+                    since = plans.previous(trigger.spec_id or 0, run.scheduled_at)
+                    result.waiting += _hold_back(conn, trigger, job, run.scheduled_at, since, args["now"])
     _move(conn, removed, advanced)
     result.advanced += [(trigger.partition, following) for trigger, following in advanced]
     result.excluded = sum(1 for _, plan in gaps if plan.gap and plan.gap.reason)
     result.gaps = _record(conn, gaps) - result.excluded
+    shortened = _skip_overlapped(conn, jobs, candidates, args["now"], result)
     to_admit = {key: runs for key, runs in candidates.items() if runs}
     _replace(conn, jobs, to_admit, args["now"])
     _admit(conn, jobs, to_admit, args["now"], result)
+    if shortened and conn.execute(RELEASE_OF_JOBS, [*map(list, zip(*shortened, strict=True))]).rowcount:
+        result.advanced += [(partition, args["now"]) for partition, _ in shortened]
     return result
 
 
@@ -184,6 +205,30 @@ def _end_reservations(
     return [t for t in triggers if due_times.get((t.partition, t.job_id), now) is not None]
 
 
+def _skip_overlapped(
+    conn: Connection,
+    jobs: dict[JobKey, _Job],
+    candidates: dict[JobKey, list[_Candidate]],
+    now: datetime,
+    result: OverlapResult,
+) -> set[JobKey]:
+    """Under `skip`: end released and waiting runs that would have overlapped; return their jobs."""
+    backlogs = {}
+    for key, runs in candidates.items():
+        released = [
+            run.scheduled_at
+            for run in runs
+            if run.status == RunStatus.WAITING and run.is_scheduled and not run.is_requested
+        ]
+        if released and jobs[key].has_backlog_limits:
+            backlogs[key] = Backlog(min(released), jobs[key].limit.max_running)
+    skipped = set(skip_backlog.skip_overlapped(conn, backlogs, now))
+    result.skipped += len(skipped)
+    for key in backlogs:
+        candidates[key] = [run for run in candidates[key] if (*key, run.scheduled_at) not in skipped]
+    return {(partition, job_id) for partition, job_id, _ in skipped}
+
+
 def _hold_back(
     conn: Connection, trigger: _Trigger, job: _Job, at: datetime, since: datetime, now: datetime
 ) -> int:
@@ -201,20 +246,19 @@ def _hold_back(
 
 def _follow(
     trigger: _Trigger,
-    plan: CatchUpDecision,
-    candidates: list[_Candidate],
+    plans: Sequence[CatchUpDecision],
     removed: list[_Trigger],
     advanced: list[tuple[_Trigger, datetime]],
     gaps: list[tuple[_Trigger, CatchUpDecision]],
-) -> None:
-    if plan.fire is not None:
-        candidates.append(_Candidate(plan.fire, None, jitter_us=trigger.jitter_us))
-    if plan.gap is not None:
-        gaps.append((trigger, plan))
-    if plan.next is None:
+) -> list[_Candidate]:
+    """Note the effects of a trigger's consecutive plans, and return their runs."""
+    gaps += [(trigger, plan) for plan in plans if plan.gap is not None]
+    if plans[-1].next is None:
         removed.append(trigger)
     else:
-        advanced.append((trigger, plan.next))
+        advanced.append((trigger, plans[-1].next))
+    times = [plan.fire for plan in plans if plan.fire is not None]
+    return [_Candidate(at, None, jitter_us=trigger.jitter_us, is_further=at > times[0]) for at in times]
 
 
 def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[str]) -> dict[JobKey, _Job]:
@@ -233,6 +277,7 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
             ),
             limit_key=row.limit_key,
             after=row.after,
+            jitter_us=row.jitter_us,
         )
         for row in named_rows(conn, sql.LOCK_JOBS, {**keys, "teams": list(teams)})
     }
@@ -339,14 +384,23 @@ def _admit(
     if not candidates:
         return
     live = _live(conn, candidates)
+    backlogs = {
+        key: Backlog(counts.oldest_unbegun, jobs[key].limit.max_running)
+        for key, counts in live.items()
+        if counts.oldest_unbegun
+        and jobs[key].has_backlog_limits
+        and any(run.status is None for run in candidates[key])
+    }
+    for key, periods in skip_backlog.busy_periods(conn, backlogs).items():
+        live[key] = live[key]._replace(busy_periods=periods)
     awaiting_permit: list[tuple[Any, ...]] = []
     new: list[tuple[Any, ...]] = []
     old: list[tuple[Any, ...]] = []
-    overflowing: list[JobKey] = []
+    overflowing: Counter[JobKey] = Counter()
     dropped: list[tuple[Any, ...]] = []
     for key, runs in candidates.items():
         job, counts = jobs[key], live.get(key, _Live())
-        is_full = counts.waiting >= max(MAX_LATE_RUNS, job.limit.queue_size)
+        room = max(MAX_LATE_RUNS, job.limit.queue_size) - counts.waiting
         for candidate, verdict in _verdicts(job.limit, counts, runs):
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
@@ -357,7 +411,8 @@ def _admit(
                 dropped.append(row[:3])
             if candidate.status is None:
                 new.append((*row, job.version, job.tier, job.task_kind, candidate.jitter_us))
-                overflowing += [key] if is_full and status is RunStatus.WAITING else []
+                room -= status is RunStatus.WAITING
+                overflowing[key] += room < 0 and status is RunStatus.WAITING
             else:
                 old.append((*row, candidate.fire_at))
     for statement, rows, names in (
@@ -369,7 +424,10 @@ def _admit(
         columns = dict(zip(names, (list(column) for column in zip(*rows, strict=True)), strict=True))
         for row in named_rows(conn, statement, {**columns, "now": now}):
             _count(row, jobs, result)
-    result.skipped += _drop_oldest(conn, overflowing, now)
+    for number in range(max(overflowing.values(), default=0)):
+        result.skipped += _drop_oldest(
+            conn, [key for key, count in overflowing.items() if count > number], now
+        )
     if dropped:
         conn.execute(sql.REPORT_SKIPPED, (now, *map(list, zip(*dropped, strict=True))))
     if awaiting_permit:
@@ -386,11 +444,17 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     # Released runs go before new ones, unless the newest run replaces the others.
     replaces = limit.overlap is Overlap.CANCEL_RUNNING
     runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
+    runs = runs if replaces else sorted(runs, key=lambda run: run.is_further)
     regular, requested = ([run for run in runs if run.is_requested is value] for value in (False, True))
     is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
     waits = [run.status == RunStatus.WAITING for run in regular]
     active = live.active + live.active_requested
-    verdicts = admit(limit, active, live.waiting, waits, is_overtaken=is_overtaken)
+    # Missed times arrive one after the other, also in one transaction: the oldest one starts first.
+    together = len(regular) - (0 if replaces else sum(run.is_further for run in regular))
+    verdicts = admit(limit, active, live.waiting, waits[:together], is_overtaken=is_overtaken)
+    for _ in regular[together:]:
+        waiting = live.waiting - sum(waits) + verdicts.count(Admission.WAITING)
+        verdicts += admit(limit, active + verdicts.count(Admission.QUEUED), waiting, [False])
     verdicts = [
         Admission.WAITING if _waits_instead(limit, live, run, verdict) else verdict
         for run, verdict in zip(regular, verdicts, strict=True)
@@ -406,7 +470,8 @@ def _waits_instead(limit: Limit, live: _Live, run: _Candidate, verdict: Admissio
     if live.active_requested and live.active < limit.max_running:
         return True
     due_at = run.scheduled_at + timedelta(microseconds=run.jitter_us)
-    had_room = sum(start <= due_at for start in live.start_times) < limit.max_running
+    busy = sum(start <= due_at and run.scheduled_at < end for start, end in live.busy_periods)
+    had_room = busy + sum(start <= due_at for start in live.start_times) < limit.max_running
     return verdict is Admission.OVERLAP and run.status is None and had_room
 
 
@@ -418,8 +483,6 @@ def _is_notified(limit: Limit, live: _Live, verdict: Admission, now: datetime) -
 
 def _drop_oldest(conn: Connection, keys: Sequence[JobKey], now: datetime) -> int:
     """Make room among the late runs of these jobs; return the number of skipped runs."""
-    if not keys:
-        return 0
     days = live_runs.days_of_jobs(conn, [job_id for _, job_id in keys])
     error = f"no worker had started it when {MAX_LATE_RUNS} later runs were waiting"
     arguments = {"partitions": [p for p, _ in keys], "jobs": [j for _, j in keys], "now": now, "error": error}

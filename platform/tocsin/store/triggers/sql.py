@@ -70,7 +70,7 @@ CROSS JOIN LATERAL (
 LOCK_JOBS = f"""
 SELECT j.partition_id, j.job_id, j.name, j.tier, j.task_kind, j.version,
        NOT j.paused AND j.deleted_at IS NULL AS active, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool,
-       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after
+       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after, j.jitter_us
 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[])) AS k (partition_id, job_id)
   ON j.partition_id = k.partition_id AND j.job_id = k.job_id
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
@@ -84,7 +84,8 @@ SELECT r.partition_id, r.job_id, count(*) FILTER (WHERE {_IS_ACTIVE} AND is_requ
        count(*) FILTER (WHERE {_IS_ACTIVE} AND NOT is_requested),
        count(*) FILTER (WHERE r.status = 'waiting' AND NOT is_requested),
        max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT is_requested),
-       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}')
+       coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}'),
+       min(r.scheduled_at) FILTER (WHERE r.origin = 'schedule' AND NOT {accounts.HAS_BEGUN} AND NOT is_requested)
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
 CROSS JOIN LATERAL (SELECT {IS_REQUESTED}) AS kind (is_requested)
