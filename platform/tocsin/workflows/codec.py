@@ -85,9 +85,13 @@ def each(data: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any
         changed["args"] = [change(value) for value in data["args"]]
     if "kwargs" in data:
         changed["kwargs"] = {name: change(value) for name, value in data["kwargs"].items()}
-    for name in data.keys() & {"signals", "updates", "calls"}:
-        changed[name] = [each(message, change) for message in data[name]]
-    return changed | {name: change(data[name]) for name in _VALUES if name in data}
+    for name in ("signals", "updates", "calls"):
+        if name in data:
+            changed[name] = [each(message, change) for message in data[name]]
+    for name in _VALUES:
+        if name in data:
+            changed[name] = change(data[name])
+    return changed
 
 
 def load(name: str, *, strict: bool = False) -> Values:

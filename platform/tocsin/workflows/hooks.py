@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -27,9 +27,13 @@ def register(hook: Hook) -> None:
     registered[f"{hook.__module__}.{hook.__qualname__}"] = hook
 
 
-@contextmanager
-def entered(info: ActivityInfo) -> Iterator[None]:
+def entered(info: ActivityInfo) -> AbstractContextManager[None]:
     """Run the body inside all hooks. A hook can replace an exception, but not suppress it: there is no result."""
+    return _inside_hooks(info) if registered else nullcontext()
+
+
+@contextmanager
+def _inside_hooks(info: ActivityInfo) -> Iterator[None]:
     with ExitStack() as stack:
         for hook in list(registered.values()):
             stack.enter_context(_not_suppressing(hook, info))

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, NamedTuple, NoReturn, Self, TypeVar, Unpack
 
 from tocsin.clock import from_micros, to_micros
-from tocsin.ids import own_run_id
+from tocsin.ids import own_run, own_run_id, parse_run_id
 from tocsin.workflows import children, messaging
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
@@ -117,6 +117,7 @@ class Decisions(ABC):
         self._seq_after_error = 0  # number of the request that follows invalid unrecorded arguments
         # Differs from `run_id` in a history that a reset has copied from another run.
         self.own_run_id = self.last_run_id = run_id
+        self._own_key = parse_run_id(run_id)
         self._read_only: ReadOnly | None = None  # set while such a function runs
         self._is_in_condition = False  # a condition of `until` runs, which is outside of the loop
         self._has_lost_decision = False  # a task has decided something after the workflow's end
@@ -443,9 +444,9 @@ class Decisions(ABC):
         if self._answers.is_repair or self._earlier_calls:
             self._identify(kind, fields, seq)
         self.loop.causes.work_started()
-        ids = self._record.ids.get(seq, {})
-        self._keys.reserve(ids)
-        if self.origin and not ids and seq > self._record.last_request:
+        if ids := self._record.ids.get(seq, {}):
+            self._keys.reserve(ids)
+        elif self.origin and seq > self._record.last_request:
             ids = self._new_key(kind, fields, seq)
         return self.decide(kind, **fields, **ids)
 
@@ -456,7 +457,7 @@ class Decisions(ABC):
         key = self._keys.new(self.origin, reset_run, place, signature_of(kind, fields))
         if kind is Kind.CHILD_WANTED:
             return {"origin": key}
-        return {"runId": key, "firstRun": own_run_id(self.own_run_id, seq)}
+        return {"runId": key, "firstRun": str(own_run(self._own_key, seq)) if self._own_key else ""}
 
     def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
         """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""

@@ -16,21 +16,22 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections import Counter
 from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any
-from uuid import UUID
-
-from tocsin.ids import RunKey
 
 KEY_FIELDS = ("runId", "firstRun", "variants")
 current_update: ContextVar[str | None] = ContextVar("tocsin_update", default=None)  # ID, in its tasks
+sorted_json = json.JSONEncoder(sort_keys=True).encode  # `json.dumps` would create an encoder for each call
 
 
 def hash_of(*parts: Any) -> str:
     """Return 32 hexadecimal digits for JSON values."""
-    return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
+    return _hash(sorted_json(parts))
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
 def key_fields(call: Mapping[str, Any]) -> dict[str, Any]:
@@ -47,7 +48,7 @@ class CallKeys:
     """Keys of one chapter."""
 
     def __init__(self) -> None:
-        self._counts: Counter[str] = Counter()
+        self._counts: dict[str, int] = {}
         self._recorded: set[str] = set()
 
     def reserve(self, request: Mapping[str, Any]) -> None:
@@ -58,7 +59,8 @@ class CallKeys:
         """Return the first unused key of this call."""
         digest = hash_of(*call)
         while True:
-            self._counts[digest] += 1
-            key = str(RunKey(UUID(hash_of(digest, self._counts[digest])), 0))
+            self._counts[digest] = count = self._counts.get(digest, 0) + 1
+            job = _hash(f'["{digest}", {count}]')  # equals `hash_of(digest, count)`
+            key = f"run_{job}00000000000000"
             if key not in self._recorded:
                 return key

@@ -22,8 +22,6 @@ A call is the data of its request, and:
 
 from __future__ import annotations
 
-import hashlib
-import json
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
@@ -31,7 +29,7 @@ from typing import Any
 
 from tocsin.workflows import codec
 from tocsin.workflows.engine.answers import Answers
-from tocsin.workflows.engine.identity import hash_of, key_fields
+from tocsin.workflows.engine.identity import hash_of, key_fields, sorted_json
 from tocsin.workflows.errors import RepeatError
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Kind, without
@@ -72,12 +70,11 @@ def _changed(name: str) -> str:
 
 def digest_of(request: Mapping[str, Any]) -> str:
     """Return a hash of the arguments of a request."""
-    text = json.dumps([request.get("args"), request.get("kwargs")], sort_keys=True)
-    return hashlib.sha256(text.encode()).hexdigest()[:32]
+    return hash_of(request.get("args"), request.get("kwargs"))
 
 
 def _function(kind: str, request: dict[str, Any]) -> str:
-    return json.dumps([kind, *map(request.get, ("name", "task", "id", "awaited"))], sort_keys=True)
+    return sorted_json([kind, *map(request.get, ("name", "task", "id", "awaited"))])
 
 
 def signature_of(kind: str, request: dict[str, Any]) -> str:

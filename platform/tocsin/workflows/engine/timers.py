@@ -71,6 +71,8 @@ class Timers:
 
     def due(self, now: datetime) -> list[int]:
         """Return the numbers of the expired timers, the earliest first."""
+        if not self._heap:
+            return []
         expired = []
         while (at := self.earliest) is not None and at <= now:
             expired.append(heapq.heappop(self._heap))

@@ -263,10 +263,17 @@ def result_of(function: Callable[..., Any], value: Any) -> Any:
     # An activity does not know the rules of its workflow, and may tag its result.
     types = signature.resolved if signature.unresolved and round_trip.has_tags(value) else signature.types
     annotation = types.get("return", Any)
+    if _is_of_plain_type(annotation, value):
+        return value
     try:
         return _received(annotation, value, _validated_result)
     except ValidationError as error:
         raise _invalid(error, "result") from None
+
+
+def _is_of_plain_type(annotation: Any, value: Any) -> bool:
+    """Return whether a simple value has exactly the annotated type, so that it needs no validation."""
+    return type(value) is annotation and is_simple(value)
 
 
 def _invalid(error: ValidationError, name: str) -> ValueError:
@@ -276,6 +283,8 @@ def _invalid(error: ValidationError, name: str) -> ValueError:
 
 
 def _read(annotation: Any, value: Any) -> Any:
+    if _is_of_plain_type(annotation, value):
+        return value
     if isinstance(value, dict) and value.keys() == {TYPED}:
         declared, text = declared_by(annotation), str(value[TYPED])
         has_decimals = any(part.get("type") == "decimal" for part in _schema_parts(declared))

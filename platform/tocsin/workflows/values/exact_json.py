@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from itertools import pairwise
 from typing import Any
 
 from tocsin.model.tasks.task_kinds import TASK_KINDS, kinds_that
@@ -26,7 +25,7 @@ _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb retu
 
 def with_text(document: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the document for a jsonb column, with its text if jsonb would change one of its values."""
-    if all(_is_kept(value) for value in document.values()):
+    if all(map(_is_kept, document.values())):
         return document
     return {**document, EXACT: json.dumps(document)}
 
@@ -89,14 +88,13 @@ def task_with_body(task: dict[str, Any], body: Any) -> dict[str, Any]:
 
 def _is_kept(value: Any) -> bool:
     """Return whether jsonb returns this value unchanged."""
-    match value:
-        case str():
-            return "\0" not in value
-        case float():
-            return abs(value) < _INTEGERS and (value != 0 or str(value) == "0.0")
-        case list() | tuple():
-            return all(map(_is_kept, value))
-        case dict():
-            keys = [(len(key), key) for key in map(str.encode, value)]
-            return all(a < b for a, b in pairwise(keys)) and all(map(_is_kept, value.values()))
+    if isinstance(value, str):
+        return "\0" not in value
+    if isinstance(value, float):
+        return abs(value) < _INTEGERS and (value != 0 or str(value) == "0.0")
+    if isinstance(value, (list, tuple)):
+        return all(map(_is_kept, value))
+    if isinstance(value, dict) and value:
+        keys = [(len(key), key) for key in map(str.encode, value)]
+        return keys == sorted(keys) and all(map(_is_kept, value.values()))
     return True

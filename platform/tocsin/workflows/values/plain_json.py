@@ -62,6 +62,8 @@ def is_simple(value: Any) -> bool:
 
 def fresh(value: Any) -> Any:
     """Return a copy of plain JSON."""
+    if type(value) in ATOMS:
+        return value
     if isinstance(value, dict):
         return {key: fresh(part) for key, part in value.items()}
     return [fresh(part) for part in value] if isinstance(value, list | tuple) else value

@@ -46,6 +46,14 @@ def test_key_depends_on_the_start_the_arguments_and_the_count() -> None:
     assert all(map(parse_run_id, keys))
 
 
+def test_keys_do_not_change_between_releases() -> None:
+    """After a restore of the database, a newer release must compute the keys that the work already had."""
+    execution, history = started()
+    assert history[-1].data["runId"] == "run_b03401b38b2d3f2174bfe16d0e19591000000000000000"
+    assert history[-1].data["firstRun"] == "run_000000000000800de800ecd7a4fb200000000000000001"
+    assert next_key(execution) == "run_429d8dd285c78e7f721d50a6444f07ce00000000000000"
+
+
 def test_replay_continues_with_the_same_keys() -> None:
     execution, history = started()
     other = replayed(history)
