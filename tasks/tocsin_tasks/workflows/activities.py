@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
-from tocsin.ids import own_run
+from tocsin.ids import RunKey, own_run
 from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.runtime import crash_points
@@ -73,6 +73,7 @@ from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.messenger import TeamMessenger
 from tocsin_tasks.workflows.side_thread import SideThread
 from tocsin_tasks.workflows.stream_writer import StreamWriter
+from tocsin_tasks.workflows.waiting import wait_for_any
 
 logger = logging.getLogger(__name__)
 DETAILS_SECONDS, BEAT_SECONDS = 1.0, 10.0
@@ -92,8 +93,10 @@ class _RaisedError(Exception):
 class _Heartbeats:
     """Heartbeats of one attempt. `begin` and `beat` are called in the threads of activities."""
 
-    def __init__(self, attempt: Attempt, journal: Journal, seal: Callable[[Any], Awaitable[Any]]) -> None:
-        self._attempt, self._journal, self._seal = attempt, journal, seal
+    def __init__(
+        self, attempt: Attempt, journal_of: Callable[[RunKey], Journal], seal: Callable[[Any], Awaitable[Any]]
+    ) -> None:
+        self._attempt, self._journal_of, self._seal = attempt, journal_of, seal
         self._stored_details: Any = None
         self._last, self._stored_at = inf, -inf
         self._unstored_beat: datetime | None = None
@@ -123,9 +126,10 @@ class _Heartbeats:
     async def store_details(self) -> None:
         """Store the last heartbeat if the attempt has its own run; without new details, every BEAT_SECONDS."""
         details, at = self._attempt.details, self._unstored_beat
+        if at is None or self._attempt.slots is None:
+            return
         has_changed = details is not None and details != self._stored_details
-        is_due = has_changed or clock.monotonic() - self._stored_at >= BEAT_SECONDS
-        if at is None or not is_due or self._attempt.slots is None:
+        if not has_changed and clock.monotonic() - self._stored_at < BEAT_SECONDS:
             return
         try:
             async with asyncio.timeout(SEAL_DETAILS_SECONDS):
@@ -136,7 +140,7 @@ class _Heartbeats:
             )
             return
         with suppress(ShardUnavailableError):
-            await self._journal.store_details(
+            await self._journal_of(self._attempt.key).store_details(
                 self._attempt.claimed.lease, fields | {"heartbeatAt": at.isoformat()}
             )
             self._stored_details, self._stored_at = details, clock.monotonic()
@@ -159,13 +163,16 @@ class ActivityRunner(Runner):
         self._threads = ActivityThreads(settings.workflow_slots)
         self._thread = SideThread("activities", self._threads)
 
+    def _journal_of(self, key: RunKey) -> Journal:
+        return self.journals[self._shards.shard_of(key.partition)]
+
     async def _is_needed(self, attempt: Attempt) -> bool:
         """Return whether the workflow still waits for an activity; retry in an outage until the attempt ends."""
         workflow = attempt.claimed.lease.of
         assert workflow is not None
         while True:
             is_running = attempt.stopped is None and attempt.result is None
-            journal = self.journals[self._shards.shard_of(attempt.key.partition)]
+            journal = self._journal_of(attempt.key)
             try:
                 return await journal.is_needed(
                     attempt.key, workflow, attempt.workflow_token if is_running else None
@@ -184,8 +191,7 @@ class ActivityRunner(Runner):
             return passed_on(attempt.claimed, str(error))
         if problems := self.problems():
             return passed_on(attempt.claimed, problems[0])
-        journal = self.journals[self._shards.shard_of(attempt.key.partition)]
-        heartbeats = _Heartbeats(attempt, journal, self._seal)
+        heartbeats = _Heartbeats(attempt, self._journal_of, self._seal)
         info = _info(attempt)
         source = Source(activity=info.name, run_id=info.run_id, attempt=info.attempt)
         stream = StreamWriter(
@@ -210,9 +216,11 @@ class ActivityRunner(Runner):
             outcome = suspended(Suspension.DEPLOYMENT, RESUME_DELAY)
         finally:
             stream.close()
-        if isinstance(outcome, Failed | Succeeded):
-            status = RunStatus.FAILED if isinstance(outcome, Failed) else RunStatus.SUCCEEDED
-            metrics.activity_ended(activity.name, status, clock.monotonic() - began)
+        if isinstance(outcome, Succeeded):
+            metrics.activity_ended(activity.name, RunStatus.SUCCEEDED, clock.monotonic() - began)
+            return outcome
+        if isinstance(outcome, Failed):
+            metrics.activity_ended(activity.name, RunStatus.FAILED, clock.monotonic() - began)
         if isinstance(outcome, Failed | Resume):
             await heartbeats.store_details()
         return outcome
@@ -231,7 +239,7 @@ class ActivityRunner(Runner):
         return list(await self._thread.start(partial(self._with_codec, list, map(self.values.seal, items))))
 
     async def _write_items(self, chunk: Chunk) -> None:
-        await self.journals[self._shards.shard_of(chunk.key.partition)].emit(chunk)
+        await self._journal_of(chunk.key).emit(chunk)
 
     async def _with_codec(self, function: Callable[..., T], *args: Any) -> T:
         """Call a function that uses the codec, in a thread if there is one: it may wait for a key service."""
@@ -421,7 +429,7 @@ async def _wait(
             if until_heartbeat_timeout <= 0:
                 return f"no heartbeat for {limit:g} s"
             timeout = min(until_deadline, until_heartbeat_timeout, DETAILS_SECONDS)
-            await asyncio.wait({work}, timeout=timeout)
+            await wait_for_any([work], timeout)
             await heartbeats.store_details()
     finally:
         work.cancel()
@@ -440,4 +448,4 @@ async def _wait_for_return(
         while not returned.done():
             if (seconds := min(attempt.deadline - clock.monotonic(), heartbeats.remaining(limit))) <= 0:
                 return
-            await asyncio.wait({returned}, timeout=seconds)
+            await wait_for_any([returned], seconds)

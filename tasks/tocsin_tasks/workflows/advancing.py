@@ -84,7 +84,8 @@ class Advancer:
     async def _stored_form(self, part: WorkflowTask) -> WorkflowTask:
         if self._placement.own:
             part = replace(part, child_runs=tuple(map(self._placement.inherited_by, part.child_runs)))
-        return await self._code.with_codec(_sealed, part, self._code.values)
+        values = self._code.values
+        return await self._code.with_codec(_sealed, part, values) if values.has_codec else part
 
     async def _decide(self, new: NewInput) -> None:
         """Pass input to the code, and add its decisions to the draft."""
@@ -92,7 +93,7 @@ class Advancer:
         if inputs and inputs[0].kind is Kind.REPAIR:
             repair, *inputs = inputs
             events = await self._repair(repair, inputs)
-        remaining = [*unrecorded(inputs, events), *workflow.due(clock.now())]
+        remaining = [*(unrecorded(inputs, events) if events else inputs), *workflow.due(clock.now())]
         events += await self._code.call(workflow, workflow.answer, remaining)
         crash_points.point("step-answered")
         if workflow.arguments_error:
@@ -170,7 +171,8 @@ class Advancer:
             )
         page = await self._store(last)
         self._draft = Draft(self._workflow.events, self._draft.previous_wake_at)
-        await self._code.with_codec(open_page, page, self._code.values)
+        if page.inbox or page.queries:
+            await self._code.with_codec(open_page, page, self._code.values)
         return page
 
     async def _store_earlier_parts(self) -> WorkflowTask:
@@ -198,8 +200,6 @@ class Advancer:
 
 def _sealed(workflow_task: WorkflowTask, values: Values) -> WorkflowTask:
     """Return the workflow task with encoded values."""
-    if not values.has_codec:
-        return workflow_task
     return replace(
         workflow_task,
         events=tuple(values.sealed(event) for event in workflow_task.events),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 from tocsin import __version__, clock
@@ -34,12 +34,13 @@ def workflow_spans(key: RunKey, workflow: Execution, end: Event) -> Iterator[Spa
         )  # fmt: skip
 
 
-@contextmanager
-def activity_span(info: ActivityInfo, lease: Lease) -> Iterator[None]:
+def activity_span(info: ActivityInfo, lease: Lease) -> AbstractContextManager[None]:
     """Make a span of this attempt the current one, if the process uses OpenTelemetry."""
-    if "opentelemetry.trace" not in sys.modules:
-        yield
-        return
+    return _current_span(info, lease) if "opentelemetry.trace" in sys.modules else nullcontext()
+
+
+@contextmanager
+def _current_span(info: ActivityInfo, lease: Lease) -> Iterator[None]:
     from opentelemetry import trace as otel
 
     name = f"activity {info.name}"

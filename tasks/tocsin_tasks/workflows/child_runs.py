@@ -41,11 +41,15 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
         options = ActivityOptions.model_validate(data["options"])
     else:
         options = definitions.find(definitions.activities, data["name"]).options
-    activity = {name: value for name, value in data.items() if name in _CALL} | {"rules": parent.rules.number}
+    activity: dict[str, Any] = {name: value for name, value in data.items() if name in _CALL}
+    activity["rules"] = parent.rules.number
     # The ID of a started workflow is the name of the run's job.
-    activity |= {"workflowId": parent.workflow_id} if {"/", "@"} & {*parent.workflow_id} else {}
-    activity |= {"context": parent.context} if parent.context else {}
-    activity |= {"nonRetryable": list(options.non_retryable)} if options.non_retryable else {}
+    if "/" in parent.workflow_id or "@" in parent.workflow_id:
+        activity["workflowId"] = parent.workflow_id
+    if parent.context:
+        activity["context"] = parent.context
+    if options.non_retryable:
+        activity["nonRetryable"] = list(options.non_retryable)
     if options.heartbeat_sec is not None:
         activity["heartbeatSec"] = options.heartbeat_sec
         # A dead worker sends no heartbeats either.

@@ -39,17 +39,18 @@ class Draft:
 
     def add(self, inputs: Sequence[Event], events: Sequence[Event]) -> None:
         """Add the events with which the workflow has answered these inputs."""
-        merged = _merged_signals(events)
-        self.consumed += [event for event in inputs if id(event.data) in merged and event.item]
-        self.unread += [event for event in unrecorded(inputs, events) if event.item]
+        if items := [event for event in inputs if event.item]:
+            merged = _merged_signals(events)
+            self.consumed += [event for event in items if id(event.data) in merged]
+            self.unread += unrecorded(items, events)
         self.events += events
 
     def parts(self, workflow: Execution) -> list[WorkflowTask]:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
-        events = _with_late_signals(self.events, self.unread)
-        takes_messages = bool(workflow.mailbox.signals or workflow.mailbox.updates)
-        bounds = self._bounds(events, may_be_undone=workflow.is_over and takes_messages)
-        runs = self._runs_by_part(bounds, workflow.is_over) if len(bounds) > 2 else [self.child_runs]
+        events = _with_late_signals(self.events, self.unread) if self.unread else self.events
+        is_over, mailbox = workflow.is_over, workflow.mailbox
+        bounds = self._bounds(events, may_be_undone=is_over and bool(mailbox.signals or mailbox.updates))
+        runs = self._runs_by_part(bounds, is_over) if len(bounds) > 2 else [self.child_runs]
         continued = any(event.kind is Kind.CONTINUED for event in events)
         parts, emitted = [], self.emitted
         for (start, end), child_runs in zip(pairwise(bounds), runs, strict=True):
@@ -74,7 +75,7 @@ class Draft:
                     wake_at=workflow.wakes_at,
                     previous_wake_at=self.previous_wake_at,
                     forget=workflow.began_before if continued and is_last else 0,
-                    cancelled_rows=_rows_of(workflow.pending) if workflow.is_over and is_last else 0,
+                    cancelled_rows=_rows_of(workflow.pending) if is_over and is_last else 0,
                 )
             )
         return parts

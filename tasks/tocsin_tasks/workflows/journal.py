@@ -108,10 +108,11 @@ class Journal:
 
     async def _write(self, results: Sequence[Result]) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
         async def work(conn: Connection) -> list[tuple[RunStatus | None, HistoryPage]]:
-            plain = [result for result in results if result.workflow_task and result.workflow_task.is_plain]
-            remaining = [
-                result for result in results if not (result.workflow_task and result.workflow_task.is_plain)
-            ]
+            plain, remaining = list[Result](), list[Result]()
+            for result in results:
+                (plain if result.workflow_task and result.workflow_task.is_plain else remaining).append(
+                    result
+                )
             has_new_items = await attempt_results.append(conn, plain) if plain else {}
             statuses = dict.fromkeys(has_new_items, RunStatus.RUNNING) | (
                 await attempt_results.finish(conn, remaining) if remaining else {}

@@ -33,6 +33,7 @@ from tocsin.workflows.history.events import Event, Kind, gives_up
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.child_runs import definition_of
+from tocsin_tasks.workflows.waiting import wait_for_any
 
 # If a workflow starts more activities at once, they go to the queues and are shared between workers.
 MAX_LOCAL = 8
@@ -76,7 +77,8 @@ class LocalActivities:
         if not requested:
             return []
         children = [ChildRun(seq=event.seq, definition=definition_of(event, parent)) for event in requested]
-        children = self._with_attempts(children, lost)
+        if lost:
+            children = self._with_attempts(children, lost)
         local = [
             child
             for child in children
@@ -87,7 +89,7 @@ class LocalActivities:
             return children
         self._group.attempts.take(len(local))
         self._ready = [replace(child, token=uuid4()) for child in local]
-        return [child for child in children if child not in local]
+        return [] if len(local) == len(children) else [child for child in children if child not in local]
 
     def _with_attempts(self, children: list[ChildRun], lost: Collection[int]) -> list[ChildRun]:
         """Return the children, with `attempt=2` where the first attempt was lost with a worker."""
@@ -138,15 +140,16 @@ class LocalActivities:
 
         An activity becomes a run if it failed, or if none has ended within LOCAL_SECONDS.
         """
-        works = [running.work for running in self._running.values()]
-        finished, _ = await asyncio.wait(works, timeout=LOCAL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        await wait_for_any([running.work for running in self._running.values()], LOCAL_SECONDS)
+        finished = [running for running in self._running.values() if running.work.done()]
         ended, runs = [], []
-        for running in list(self._running.values()):
+        for running in finished or self._running.values():
             result = running.attempt.result
-            if running.work in finished and result is not None and result.ending is Ending.SUCCEEDED:
+            if finished and result is not None and result.ending is Ending.SUCCEEDED:
                 ended.append(_end(running))
-                self._stop(running.child.seq)
-            elif running.work in finished or not finished:
+                del self._running[running.child.seq]
+                self._group.attempts.release(1)
+            else:
                 runs.append(_with_details(running))
         return ended, runs
 
@@ -216,5 +219,5 @@ def _with_details(running: _RunningActivity) -> ChildRun:
 
 def _end(running: _RunningActivity) -> Event:
     output = running.attempt.result.output if running.attempt.result else None
-    result = json.loads(output.content) if output else None
+    result = json.loads(output.content.decode()) if output else None
     return Event(kind=Kind.ACTIVITY_ENDED, at=clock.now(), data={"seq": running.child.seq, "result": result})
