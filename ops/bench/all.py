@@ -45,6 +45,9 @@ BENCHES = {
         main=_arguments("--rounds 3"),
         small=_arguments("--seconds 0.3 --jobs 100"),
     ),
+    "backlog": Bench(
+        script="backlog", full=_arguments("--rounds 3"), main=_arguments("--rounds 3"), small=_arguments("--count 20")
+    ),
     "shapes": Bench(
         script="shapes",
         full=_arguments("--rounds 3"),

@@ -32,6 +32,13 @@ CHAPTERS = {
         "caller's process, on the same PostgreSQL. Temporal is its development server with a SQLite file and raised rate limits, "
         "not a production cluster. CPU is that of all processes, for one call.",
     ),
+    "backlog": (
+        "Backlog of workflows",
+        "An application starts many workflows of empty activities through each system's own client, without waiting for a result. "
+        "The time runs from the first start until the system's database shows that all have succeeded. tocsin has one API process, "
+        "one node and two workers, and receives the starts in batches. Absurd has two workers, and DBOS executes workflows in eight "
+        "threads of the application, all on the same PostgreSQL. CPU is that of all processes, for one workflow.",
+    ),
     "shapes": (
         "Job shapes",
         "Jobs are created through the REST API and are all due in the same second. Their target measures the lateness. Each burst "
@@ -60,6 +67,7 @@ CHAPTERS = {
 }  # fmt: skip
 MAIN = (
     "clients",
+    "backlog",
     "shapes",
     "spread",
 )  # benchmarks behind docs/operation/performance.md and docs/operation/capacity.md
@@ -177,15 +185,23 @@ def text(results: Results) -> str:
     )
     subjects = {
         "clients": "Workflows and `apply`",
+        "backlog": "Backlog of workflows",
         "spread": "Runs one by one",
         "shapes": "All other figures",
     }
-    sources = "".join(f"- {subject}: {_source(results[bench])}\n" for bench, subject in subjects.items())
+    sources = "".join(
+        f"- {subject}: {_source(results[bench])}\n" for bench, subject in subjects.items() if bench in results
+    )
     return f"# Performance\n\n{_JOBS}{answers}{method}{sources}"
 
 
 def _medians(results: Results) -> dict[str, float]:
-    return {row["figure"]: row["median"] for bench in MAIN for row in results[bench]["figures"]}
+    return {
+        row["figure"]: row["median"]
+        for bench in MAIN
+        if bench in results
+        for row in results[bench]["figures"]
+    }
 
 
 def _bound(seconds: float) -> str:
@@ -221,6 +237,22 @@ def _modes(values: dict[str, float], system: str, figure: str) -> list[float]:
 def _source(result: dict[str, Any]) -> str:
     commit = f", commit {result['commit']}" if "commit" in result else ""
     return f"{result['date']}{commit}; {result['machine']}"
+
+
+def _backlog(results: Results) -> str:
+    """Return the paragraph and the table on workflows with a backlog."""
+    rates = {row["figure"]: row for row in results["backlog"]["figures"]}
+    one, ten = (rates[f"tocsin, {steps}-step backlog, rate"] for steps in (1, 10))
+    rows = "".join(
+        f"\n| {system} | " + " | ".join(f"{number(rates[f'{system}, {steps}-step backlog, rate']['median'])}/s" for steps in (1, 10)) + " |"
+        for system in ("tocsin", "Absurd", "DBOS")
+    )  # fmt: skip
+    return (
+        "\n\nWith a [backlog](../internals/benchmarks.md#backlog-of-workflows), no caller waits for a result. tocsin then completes"
+        f" {one['ratio']:.1f} times as many workflows of one step as Absurd, a library whose workers poll PostgreSQL, and"
+        f" {ten['ratio']:.1f} times as many of ten steps. Both have two workers.\n\n"
+        f"| | 1 step, backlog | 10 steps, backlog |\n|---|---:|---:|{rows}"
+    )
 
 
 def _answers(results: Results) -> list[tuple[str, str]]:
@@ -278,7 +310,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
             f"From start to result through each system's own client. With one step, tocsin completes {compared} DBOS, a library that"
             f" runs workflows in the caller's process; each in its faster mode.{temporal_note}"
             f" A call of tocsin's client costs {value('workflow start, CPU of the client')} ms of CPU.\n\n"
-            f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}",
+            f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}"
+            + (_backlog(results) if "backlog" in results else ""),
         ),
         (
             "What do ten million jobs cost?",

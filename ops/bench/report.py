@@ -22,7 +22,7 @@ from stand import StockPostgres
 
 OUT = Path(os.environ.get("TOCSIN_BENCH_OUT") or Path(__file__).with_name("out"))
 BENCH = os.environ.get("TOCSIN_BENCH_NAME") or Path(sys.argv[0]).stem  # `all.py` sets the name
-_NAMES = ("tocsin", "celery", "kombu", "psycopg", "celery-redbeat", "dbos", "temporalio")
+_NAMES = ("tocsin", "celery", "kombu", "psycopg", "celery-redbeat", "dbos", "absurd-sdk", "temporalio")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -126,7 +126,10 @@ def new_database(stack: ExitStack, servers: Stand) -> Stand:
 def tocsin(
     stack: ExitStack, servers: Stand, roles: Sequence[str] = ("beat", "worker"), **settings: str
 ) -> tuple[str, dict[str, int]]:
-    """Start the API and other commands; when they are ready, return the API's URL and the process of each role."""
+    """Start the API and other commands; when they are ready, return the API's URL and the process of each role.
+
+    Roles such as `worker 1` and `worker 2` start several processes of one command.
+    """
     env, port = servers.env(TOCSIN_API_DRAIN="0", **settings), reserve_port()
     pids = {"postgres": servers.postgres_pid, "rabbitmq": servers.rabbitmq_pid}
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tocsin-bench-")))
@@ -135,12 +138,12 @@ def tocsin(
         arguments = ["--host=127.0.0.1", f"--port={port}"] if role == "api" else []
         with (directory / role).open("w") as log:
             process = processes[role] = child(
-                stack, ["-m", "tocsin_cli", role, *arguments], env, stdout=log, stderr=log
+                stack, ["-m", "tocsin_cli", role.split()[0], *arguments], env, stdout=log, stderr=log
             )
         pids["node" if role == "beat" else role] = process.pid
     deadline = time.monotonic() + PATIENCE
     for role, process in processes.items():
-        while f"{role}_ready" not in (output := (directory / role).read_text()):
+        while f"{role.split()[0]}_ready" not in (output := (directory / role).read_text()):
             if process.poll() is not None or time.monotonic() > deadline:
                 raise SystemExit(f"tocsin {role} did not become ready:\n{output}")
             time.sleep(0.1)

@@ -23,6 +23,12 @@ FIGURES = {
         "apply, rate",
         "one-off job, rate",
     ],
+    "backlog": [
+        "tocsin, 1-step backlog, rate",
+        "tocsin, 10-step backlog, CPU",
+        "DBOS, 10-step backlog, rate",
+        "Absurd, 10-step backlog, rate",
+    ],
     "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run", "redbeat, entries sent"],
     "spread": ["100 a second, CPU of a run", "500 a second, lateness p99"],
     "size": ["page Runs, p95", "burst, CPU of a run", "100 a second, lateness p99"],

@@ -72,6 +72,25 @@ def test_pages_are_made_of_the_kept_figures() -> None:
     assert (ROOT / "docs/operation/capacity.md").read_text() == capacity.text(KEPT)
 
 
+def test_page_shows_the_backlog_only_with_its_figures() -> None:
+    line = {"bench": "backlog", "unit": "/s", "conditions": "c", "machine": "m"}
+    lines = [
+        {
+            **line,
+            "figure": f"{system}, {steps}-step backlog, rate",
+            "value": rate / steps,
+            "ratio": rate / 2000,
+        }
+        for system, rate in (("tocsin", 5000), ("DBOS", 1000), ("Absurd", 2000))
+        for steps in (1, 10)
+    ]
+    without_backlog = {name: result for name, result in KEPT.items() if name != "backlog"}
+    assert "backlog" not in page.text(without_backlog).lower()
+    text = page.text(without_backlog | page.medians(lines))
+    assert "2.5 times as many workflows of one step as Absurd" in text
+    assert "| tocsin | 5,000/s | 500/s |\n| Absurd | 2,000/s | 200/s |\n| DBOS | 1,000/s | 100/s |" in text
+
+
 def test_figure_of_several_runs_is_their_median() -> None:
     line = {"bench": "b", "figure": "f", "unit": "s", "conditions": "c", "machine": "m"}
     lines = [{**line, "value": value, "ratio": value / 2} for value in (3.0, 1.0, 10.0)]
