@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0067. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0068. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -104,9 +104,18 @@ CREATE TABLE triggers (
 -- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
 -- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/attempts.py
 -- (_NEXT_RUN_IN); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN);
--- store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py
--- (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
+-- store/triggers/lead.py (WITHDRAW); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py
+-- (_END_BACKOFFS); store/workflows/sql.py (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING);
+-- celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
+
+-- Times that follow those of announced runs, so that workers can advance their triggers.
+CREATE TABLE next_times (
+    scheduled_at timestamptz NOT NULL,
+    spec_id bigint NOT NULL,
+    next_at timestamptz,  -- NULL: the schedule ends
+    PRIMARY KEY (scheduled_at, spec_id)
+);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.
 CREATE TABLE runs (

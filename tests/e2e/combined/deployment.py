@@ -283,7 +283,7 @@ class Deployment:
 
     def fire(self) -> int:
         """Fire one batch, and return the number of due triggers."""
-        fired = firing.fire(self.db, self.plans, self.loop.epochs, limit=100)
+        fired = firing.fire(self.db, self.plans, self.loop.epochs, limit=100, budget=2000)
         self._pools |= {run.key: run.pool for run in fired.runs}
         return fired.due
 
