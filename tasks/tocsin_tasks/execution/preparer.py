@@ -33,8 +33,8 @@ from tocsin_tasks.execution.run_store import RunStore
 from tocsin_tasks.messages.strategy import Delivery
 
 logger = logging.getLogger(__name__)
-MAX_BYTES = 200_000_000
-RUN_BYTES, TASK_COPIES = 3000, 5  # estimate of a prepared run: fixed bytes, and multiples of its task's text
+MAX_BYTES = 300_000_000
+RUN_BYTES, TASK_COPIES = 5500, 5  # estimate of a prepared run: fixed bytes, and multiples of its task's text
 MAX_ANNOUNCEMENTS = 1000
 FIRST_DELAY, DELAY_PER_RUN = 1.0, 0.0005  # seconds for which a reservation outlasts its due time
 _QUEUES = 4  # a queue with few runs gets at least this fraction of the starts
