@@ -30,10 +30,8 @@ MIN_LEAD = 0.5  # seconds
 BASE_LEAD, LEAD_PER_RUN = 2.0, 0.001  # seconds
 RUNS_PER_MESSAGE = 64  # so many IDs fit into the smallest frame of AMQP
 _RUNS_PER_STEP = 500  # triggers that are due wait for one step
-_PAUSE_FACTOR, _MAX_PAUSE = (
-    50,
-    5.0,
-)  # between two searches: a multiple of how long the last one took, and seconds
+_PAUSE_FACTOR = 50  # pause between two searches, as a multiple of how long the last one took
+_MAX_PAUSE = 5.0  # seconds
 
 
 @dataclass(slots=True)

@@ -19,11 +19,13 @@ from datetime import timedelta
 from typing import Any
 
 from tocsin import clock
+from tocsin.config.queues import own_kind, parse_queue
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.attempts.records import Claimed, Lease
+from tocsin.store.attempts.reservations import Scope
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution import metrics
@@ -60,8 +62,11 @@ class Claimer:
         self._arrived = asyncio.Event()
         self._claiming: asyncio.Task[None] | None = None
         self._throttle = Throttle(CLAIM_SECONDS)
-        teams = group.settings.policy.teams_with_run_quota
-        self.preparer = Preparer(capacity, dispatcher, store, teams=teams, on_due=self._arrived.set)
+        scope = Scope(
+            queues={parse_queue(queue) for queue in group.worker.queues if not own_kind(queue)},
+            teams_with_quota=group.settings.policy.teams_with_run_quota,
+        )
+        self.preparer = Preparer(capacity, dispatcher, store, scope=scope, on_due=self._arrived.set)
 
     def add(self, delivery: Delivery) -> None:
         """Add a message for this shard."""
@@ -83,6 +88,8 @@ class Claimer:
             self._arrived.clear()
             while self._waiting or self.preparer.due:
                 self._add_prepared()
+                if not self._waiting:
+                    break
                 first, is_full = self._waiting[0], len(self._waiting) >= self._batch
                 await self._throttle.wait(full=is_full, awaited=first.notified, oldest=first.arrived)
                 if await self._store.refresh_if_moving(d.key.partition for d in self._waiting):

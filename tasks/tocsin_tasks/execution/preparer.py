@@ -12,7 +12,7 @@ import asyncio
 import heapq
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from math import inf
@@ -24,7 +24,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.security.callback_token import lease_token, new_secrets
 from tocsin.store.attempts.records import Lease
-from tocsin.store.attempts.reservations import Reservation
+from tocsin.store.attempts.reservations import Reservation, Scope
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution.attempts import Preparation
 from tocsin_tasks.execution.dispatcher import Dispatcher
@@ -40,6 +40,7 @@ FIRST_DELAY, DELAY_PER_RUN = 1.0, 0.0005  # seconds for which a reservation outl
 _QUEUES = 4  # a queue with few runs gets at least this fraction of the starts
 _BATCH = 64  # fewest runs in one statement, if that many are announced
 _GIVE_BACK_BATCH = 2000
+_EXPIRED_SECONDS = 1.0  # after the end of its reservation, a node has fired a run
 WARM_UP_SECONDS = 0.45  # before an instant, connections are opened and the database's clock is read again
 _EXPECTED_ERRORS = (ShardUnavailableError, PartitionMovedError)
 _STORE_ERRORS = (*_EXPECTED_ERRORS, psycopg.Error)
@@ -70,15 +71,14 @@ class Preparer:
         dispatcher: Dispatcher,
         store: RunStore,
         *,
-        teams: Sequence[str],
+        scope: Scope,
         on_due: Callable[[], None],
     ) -> None:
-        """`teams` are those with a limit of concurrent runs."""
-        self._teams = teams
+        self._scope = scope
         self._capacity, self._dispatcher, self._store, self._on_due = capacity, dispatcher, store, on_due
         self._announcements: deque[Delivery] = deque(maxlen=MAX_ANNOUNCEMENTS)
         self._coming: dict[float, list[Delivery]] = {}  # by instant
-        self._due: list[tuple[float, int, Delivery]] = []  # heap by the end of the reservation
+        self._due: list[tuple[float, int, Delivery]] = []  # heap by the monotonic end of the reservation
         self._order = count()
         self._announced, self._prepared = asyncio.Event(), asyncio.Event()
         self._is_cordoned = False
@@ -94,9 +94,18 @@ class Preparer:
         self._announced.set()
 
     def take(self, limit: int) -> list[Delivery]:
-        """Remove and return up to `limit` runs whose time has come, the most urgent first."""
-        taken = [heapq.heappop(self._due)[2] for _ in range(min(limit, len(self._due)))]
-        self._capacity.free_bytes += sum(_size(run.reservation) for run in taken if run.reservation)
+        """Remove and return up to `limit` runs whose time has come, the most urgent first.
+
+        Runs whose reservation has ended are dropped, because a node sends them to the workers.
+        """
+        taken: list[Delivery] = []
+        now = clock.monotonic()
+        while self._due and len(taken) < limit:
+            expires_at, _, run = heapq.heappop(self._due)
+            assert run.reservation is not None
+            self._capacity.free_bytes += _size(run.reservation)
+            if now < expires_at + _EXPIRED_SECONDS:
+                taken.append(run)
         return taken
 
     def cordon(self, cordoned: bool) -> None:
@@ -133,7 +142,7 @@ class Preparer:
         reservations = await self._store.reserve(
             [Lease(key=key, attempt=1, token=lease_token(secret)) for key, secret in secrets.items()],
             [self._capacity.next_delay(message.not_before, message.queue) for message in batch.values()],
-            self._teams,
+            self._scope,
         )
         runs = []
         for reservation in reservations:
@@ -161,21 +170,25 @@ class Preparer:
             seconds = await self._seconds_until(instant) if self._coming else inf
             if seconds > 1.1 * WARM_UP_SECONDS:
                 await self._wait_for_earlier(instant, seconds - WARM_UP_SECONDS)
-                continue
-            due_at = clock.monotonic() + seconds
-            runs = self._coming.get(instant, ())
-            prepared = [(run.reservation.claimed, run.preparation) for run in runs if run.reservation]
-            warming_up = asyncio.create_task(self._dispatcher.warm_up(prepared))
-            try:
-                await asyncio.sleep(due_at - clock.monotonic())
-            finally:
-                warming_up.cancel()
-            now = clock.monotonic()
-            for run in self._coming.pop(instant, ()):
-                assert run.reservation is not None
-                run.preparation.due_at = now
-                heapq.heappush(self._due, (run.reservation.expires_at.timestamp(), next(self._order), run))
-            self._on_due()
+            else:
+                await self._release(instant, clock.monotonic() + seconds)
+
+    async def _release(self, instant: float, due_at: float) -> None:
+        """Warm up until the monotonic time of an instant, and then make its runs due."""
+        runs = self._coming.get(instant, ())
+        prepared = [(run.reservation.claimed, run.preparation) for run in runs if run.reservation]
+        warming_up = asyncio.create_task(self._dispatcher.warm_up(prepared))
+        try:
+            await asyncio.sleep(due_at - clock.monotonic())
+        finally:
+            warming_up.cancel()
+        now = clock.monotonic()
+        for run in self._coming.pop(instant, ()):
+            assert run.reservation is not None
+            run.preparation.due_at = now
+            expires_at = now + run.reservation.expires_at.timestamp() - instant
+            heapq.heappush(self._due, (expires_at, next(self._order), run))
+        self._on_due()
 
     async def _seconds_until(self, instant: float) -> float:
         try:

@@ -23,7 +23,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.attempts import leases, reservations
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Lease, Result
-from tocsin.store.attempts.reservations import Reservation
+from tocsin.store.attempts.reservations import Reservation, Scope
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.async_connections import Connection
 from tocsin.store.shards.faults import Fault, classify
@@ -72,10 +72,10 @@ class RunStore:
         return await self._run(statement)
 
     async def reserve(
-        self, requested: Sequence[Lease], delays: Sequence[float], teams: Sequence[str]
+        self, requested: Sequence[Lease], delays: Sequence[float], scope: Scope
     ) -> list[Reservation]:
         """Reserve the triggers of announced runs, each until its delay in seconds after its time."""
-        return await self._run(lambda conn: reservations.reserve(conn, requested, delays, teams))
+        return await self._run(lambda conn: reservations.reserve(conn, requested, delays, scope))
 
     async def claim_reserved(
         self, reserved: Sequence[Reservation], *, owner: str, lease: timedelta

@@ -19,6 +19,7 @@ Weakness: an idle connection is closed when it is found expired or exceeds the l
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 import resource
@@ -48,6 +49,7 @@ class ConnectionPool:
         self._idle: OrderedDict[Connection, Origin] = OrderedDict()  # the longest idle first
         self._by_origin: dict[Origin, list[Connection]] = {}
         self._handshakes = HandshakeQueue()
+        self._warming_up: set[Origin] = set()
 
     def __len__(self) -> int:
         """Return the number of idle connections."""
@@ -89,13 +91,19 @@ class ConnectionPool:
             if is_encrypted:
                 self._handshakes.leave(origin)
 
-    def idle(self, origin: Origin) -> int:
-        """Return the number of an origin's idle connections that were in use a moment ago."""
+    async def warm_up(self, origin: Origin, count: int) -> None:
+        """Open connections until the origin has this many fresh idle ones. A later call will report any error."""
         recently = clock.monotonic() - RECENT_SECONDS
-        return sum(connection.idle_since > recently for connection in self._by_origin.get(origin, ()))
+        idle = sum(connection.idle_since > recently for connection in self._by_origin.get(origin, ()))
+        if origin in self._warming_up or idle >= count:
+            return
+        self._warming_up.add(origin)
+        try:
+            await asyncio.gather(*(self._open_idle(origin) for _ in range(count - idle)))
+        finally:
+            self._warming_up.discard(origin)
 
-    async def open_idle(self, origin: Origin) -> None:
-        """Open a connection for a later call, which will report any error."""
+    async def _open_idle(self, origin: Origin) -> None:
         with suppress(TargetRefusedError, ResponseError, OSError):
             self._put_back(origin, await self._network.connect(Connection, origin))
 

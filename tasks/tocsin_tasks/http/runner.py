@@ -115,15 +115,13 @@ class HttpRunner(Runner):
     async def warm_up(self, works: Sequence[tuple[HttpTask, Requests]]) -> None:
         """Open connections to the origins with the most calls, because a TLS handshake costs as much as ten calls."""
         calls = Counter(outgoing.first_origin for _, outgoing in works)
-        origins = [
-            origin
-            for origin, count in calls.most_common(WARM_CONNECTIONS)
-            if origin is not None
-            for _ in range(
-                min(count // CALLS_PER_CONNECTION, self._warm_per_host) - self._connections.idle(origin)
-            )
-        ]
-        await asyncio.gather(*map(self._connections.open_idle, origins[:WARM_CONNECTIONS]))
+        openings, remaining = [], WARM_CONNECTIONS
+        for origin, count in calls.most_common(WARM_CONNECTIONS):
+            connections = min(count // CALLS_PER_CONNECTION, self._warm_per_host, remaining)
+            if origin is not None and connections:
+                openings.append(self._connections.warm_up(origin, connections))
+                remaining -= connections
+        await asyncio.gather(*openings)
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Make the call. Raises nothing but cancellation."""

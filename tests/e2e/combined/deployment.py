@@ -26,7 +26,7 @@ from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message
-from tocsin.model.status import Reason
+from tocsin.model.status import Reason, Tier
 from tocsin.store.attempts import leases, reservations
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
@@ -48,6 +48,7 @@ SECOND, MINUTE, HOUR, DAY = (timedelta(**{unit: 1}) for unit in ("seconds", "min
 RETENTION_DAYS = 2
 RETRY_DELAY = 2 * HOUR
 WORKFLOW = {"workflow": {"name": "flows.simulated"}}
+WORKER_SCOPE = reservations.Scope(queues=[(tier, "default") for tier in Tier])
 _LEASE = 1000 * DAY
 # Changes whenever a service has changed something that another one reacts to.
 _STATE = """
@@ -250,11 +251,9 @@ class Deployment:
         owned = list(self.loop.epochs)
         for burst in lead.bursts(self.db, owned, size=1, earliest=0, latest=_LEASE.total_seconds()):
             runs = lead.announce(self.db, self.plans, owned, burst.instant, announced=set())
-            requested = [
-                Lease(key=run.key, attempt=1, token=uuid4()) for run in runs if run.pool == "default"
-            ]
+            requested = [Lease(key=run.key, attempt=1, token=uuid4()) for run in runs]
             self.prepared += self._runner.run(
-                reservations.reserve(self._worker, requested, [1] * len(requested))
+                reservations.reserve(self._worker, requested, [1] * len(requested), WORKER_SCOPE)
             )
 
     def start_prepared(self, until: datetime) -> list[Claimed]:

@@ -8,7 +8,7 @@ from uuid import UUID, uuid4
 import pytest
 from msgspec.structs import asdict
 
-from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, WORKFLOW, Deployment
+from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, WORKER_SCOPE, WORKFLOW, Deployment
 from tests.platform.store.calls import as_worker
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
@@ -187,4 +187,18 @@ def test_run_that_cannot_be_decided_ahead_has_no_lead(tocsin: Deployment, fields
     assert lead.announce(tocsin.db, tocsin.plans, owned, START, teams=teams, announced=set()) == []
     # A message may be outdated or forged.
     lease = Lease(key=RunKey(UUID(job["jobId"][4:]), to_micros(START)), attempt=1, token=uuid4())
-    assert as_worker(tocsin.settings.database_url, reservations.reserve, [lease], [1], teams) == []
+    scope = reservations.Scope(queues=WORKER_SCOPE.queues, teams_with_quota=teams)
+    assert as_worker(tocsin.settings.database_url, reservations.reserve, [lease], [1], scope) == []
+
+
+def test_worker_reserves_no_job_that_has_left_its_pool_since_the_announcement(tocsin: Deployment) -> None:
+    tocsin.clock.set(START - MINUTE)
+    tocsin.job("report", HOURLY)
+    (run,) = lead.announce(tocsin.db, tocsin.plans, list(tocsin.loop.epochs), START, announced=set())
+    tocsin.on("report", "PATCH", "", {"pool": "other"})
+    leases = [Lease(key=run.key, attempt=1, token=uuid4())]
+    url = tocsin.settings.database_url
+    assert as_worker(url, reservations.reserve, leases, [1], WORKER_SCOPE) == []
+    assert as_worker(
+        url, reservations.reserve, leases, [1], reservations.Scope(queues=[("default", "other")])
+    )

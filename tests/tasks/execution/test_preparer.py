@@ -9,6 +9,7 @@ import pytest
 
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS
+from tocsin.store.attempts.reservations import Scope
 from tocsin.store.triggers import lead
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_tasks.execution import preparer
@@ -61,5 +62,7 @@ def test_full_worker_ignores_announcements_and_a_cordoned_one_gives_its_runs_bac
         await store.close()
 
     capacity, store = Capacity(), RunStore(shards.shards[0], shards)
-    worker = Preparer(capacity, NoRunners(), store, teams=(), on_due=lambda: None)
+    worker = Preparer(
+        capacity, NoRunners(), store, scope=Scope(queues=[("default", "default")]), on_due=lambda: None
+    )
     asyncio.run(work())

@@ -258,3 +258,19 @@ def test_slow_https_target_gets_all_calls_concurrently(
         return await burst
 
     assert asyncio.run(main()) == [b"ok"] * BURST
+
+
+def test_calls_use_the_connections_that_were_opened_ahead() -> None:
+    async def main() -> None:
+        server = Server()
+        async with await asyncio.start_server(server, "127.0.0.1", 0) as listener:
+            pool = ConnectionPool(GuardedNetwork(parse_egress(LOOPBACK)), idle_limit=10)
+            origin = Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1])
+            await asyncio.gather(pool.warm_up(origin, 3), pool.warm_up(origin, 3))  # as two shards do
+            assert len(pool) == 3
+            request = b"GET / HTTP/1.1\r\n\r\n"
+            await asyncio.gather(*(pool.call(origin, request, Heard(), head_only=False) for _ in range(3)))
+            assert server.connections == 3
+            pool.close()
+
+    asyncio.run(main())

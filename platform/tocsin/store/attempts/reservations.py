@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -33,7 +33,8 @@ WITH free AS MATERIALIZED (
         SELECT next_at FROM next_times x WHERE x.scheduled_at = k.scheduled_at AND x.spec_id = t.spec_id OFFSET 0) x
     CROSS JOIN LATERAL (
         SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id
-          AND j.version = t.job_version AND NOT j.paused AND j.deleted_at IS NULL AND {ALLOWS_LEAD} OFFSET 0) j
+          AND j.version = t.job_version AND NOT j.paused AND j.deleted_at IS NULL AND {ALLOWS_LEAD}
+          AND j.tier || '/' || j.pool = ANY(%(queues)s::text[]) OFFSET 0) j
     WHERE k.scheduled_at > (SELECT clock_timestamp())
 )
 UPDATE triggers t SET fire_at = t.scheduled_at + j.delay_ms * interval '1 ms' FROM free j WHERE t.ctid = j.row
@@ -48,6 +49,13 @@ UPDATE triggers t SET fire_at = t.scheduled_at FROM reserved r WHERE t.ctid = r.
 """
 
 
+class Scope(Struct, frozen=True, kw_only=True):
+    """Facts that limit which jobs a worker may reserve. A job may have changed since its announcement."""
+
+    queues: Collection[tuple[str, str]]  # tiers and pools of the worker
+    teams_with_quota: Sequence[str] = ()
+
+
 class Reservation(Struct, frozen=True, kw_only=True):
     """Reserved trigger with the first attempt of its run, as if that were claimed at its scheduled time."""
 
@@ -60,13 +68,15 @@ class Reservation(Struct, frozen=True, kw_only=True):
 
 
 async def reserve(
-    conn: Connection, leases: Sequence[Lease], delays: Sequence[float], teams: Sequence[str] = ()
+    conn: Connection, leases: Sequence[Lease], delays: Sequence[float], scope: Scope
 ) -> list[Reservation]:
     """Reserve the triggers of these runs, each until its delay in seconds after its scheduled time.
 
-    Triggers that are not announced, or are reserved or due, are left out. `teams` are those with a limit of runs.
+    Triggers that are not announced, or are reserved or due, are left out.
     """
-    arguments = key_arguments([lease.key for lease in leases]) | {"teams": text_array(teams)}
+    arguments = key_arguments([lease.key for lease in leases])
+    arguments["teams"] = text_array(scope.teams_with_quota)
+    arguments["queues"] = text_array(f"{tier}/{pool}" for tier, pool in scope.queues)
     arguments["delays"] = array([round(min(delay, MAX_DELAY) * 1000) for delay in delays])
     cursor = await _execute(conn, RESERVE, arguments, named_rows=True)
     rows: list[Any] = await cursor.fetchall()
