@@ -103,12 +103,16 @@ def test_pool_selects_the_worker_and_an_edit_moves_waiting_runs(
     platform.node()
     platform.worker(TOCSIN_POOLS="first")
     job = platform.create(
-        "pooled", f"{receiver.url}/status/503?times=1", pool="first", retryPolicy={"initial": "3s"}
+        "pooled",
+        f"{receiver.url}/status/503?times=1",
+        pool="first",
+        retryPolicy={"initial": "1h", "max": "1h", "jitter": "none"},
     )
     run_id = platform.trigger(job)
-    platform.wait(lambda: platform.run(run_id)["attempts"])
+    platform.wait(lambda: (run := platform.run(run_id))["attempts"] and run["status"] == "scheduled")
     answer = platform.client.patch(f"/jobs/{job}", json={"pool": "second"})
     assert answer.status_code == 200, answer.text
+    platform.client.post(f"/runs/{run_id}/start-now").raise_for_status()
     platform.wait(lambda: platform.run(run_id)["status"] == "queued")
     platform.worker(TOCSIN_POOLS="second")
     assert platform.wait_for_end(run_id)["attempt"] == 2

@@ -47,7 +47,7 @@ STATEMENTS = {
     if isinstance(text, str)
     and re.match(r"\s*(SELECT|INSERT|UPDATE|DELETE|WITH)\b", text)
     and re.search(rf"\b(live_runs|{'|'.join(days.DAILY)})\b", text)
-    and name not in ("_END", "_STOPPED", "_TRACEBACK")
+    and name not in ("_END", "_INSERT_READY", "_STOPPED", "_TRACEBACK")
 }
 VALUES = {"timestamp with time zone": "now()", "uuid": "gen_random_uuid()", "smallint": "1", "integer": "1"}
 LOCKED = """
