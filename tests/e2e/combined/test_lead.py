@@ -127,6 +127,16 @@ def test_manual_run_is_not_blocked_and_goes_first(tocsin: Deployment) -> None:
     assert tocsin.statuses("report") == ["running", "waiting"]
 
 
+def test_run_that_was_reserved_again_starts_with_one_lease(tocsin: Deployment) -> None:
+    prepared(tocsin, concurrency="queue")
+    tocsin.on("report", "POST", "/runs")
+    tocsin.settle()
+    tocsin.prepare()
+    assert len(tocsin.prepared) == 2
+    tocsin.at(START)
+    assert tocsin.statuses("report") == ["succeeded", "succeeded"]
+
+
 def test_manual_run_is_not_admitted_while_a_worker_starts_the_prepared_one(tocsin: Deployment) -> None:
     prepared(tocsin, behaviour="hang", concurrency="queue")
     tocsin.on("report", "POST", "/runs")

@@ -224,9 +224,9 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), {RESERVED}, ready 
            now, now, now, now, now + timeout, %(owner)s, token, now + %(lease)s, CASE WHEN limited THEN '[]'::jsonb END
     FROM ready
     ON CONFLICT DO NOTHING
-    RETURNING job_id
+    RETURNING lease_token
 ), {_ADVANCE_READY}
-SELECT date_part('epoch', now), ARRAY(SELECT n FROM ready WHERE (job_id IN (SELECT f.job_id FROM fired f)) IS TRUE) FROM clock
+SELECT date_part('epoch', now), ARRAY(SELECT n FROM ready WHERE (token IN (SELECT lease_token FROM fired)) IS TRUE) FROM clock
 """
 
 # Index: runs_pkey of the day. For the triggers that FIRE_IDLE has left. These runs always have an account,
