@@ -272,6 +272,21 @@ def test_worker_does_not_answer_the_ping_of_its_app(shop):
 
 
 @pytest.mark.slow
+def test_worker_does_not_consume_a_queue_of_its_app(shop):
+    """`add_consumer` reaches all workers, and tocsin's would discard the app's tasks as unknown."""
+    worker = shop.worker(**APP)
+    name = "tocsin@" + re.findall(r"worker_ready worker=(\S+)", worker.text())[0]
+    eventually(lambda: shop.app.control.ping([name]))
+    options = {"destination": [name], "timeout": PATIENCE}
+    assert shop.app.control.add_consumer("reports", reply=True, **options) == [
+        {name: {"error": "reports is not a queue of tocsin"}}
+    ]
+    assert "reports" not in [
+        queue["name"] for queue in shop.app.control.inspect(**options).active_queues()[name]
+    ]
+
+
+@pytest.mark.slow
 def test_report_outlasts_an_outage_of_the_api(shop):
     url = f"http://127.0.0.1:{reserve_port()}"
     shop.worker(**APP, TOCSIN_API_PUBLIC_URL=url)

@@ -47,6 +47,11 @@ class _Node(Node):
         is_inspection = method in Panel.meta and Panel.meta[method].type == "inspect"
         if self.state.app.settings.served_teams.names and not is_inspection:
             return {"error": "this worker has TOCSIN_TEAMS and accepts no commands: use the API of tocsin"}
+        queue = str((arguments or {}).get("queue"))
+        if method == "add_consumer" and not queue.startswith("tocsin."):
+            return {
+                "error": f"{queue} is not a queue of tocsin"
+            }  # the worker would discard its tasks as unknown
         reply = super().handle(method, arguments)  # type: ignore[no-untyped-call]
         if method in ("revoke", "terminate") and arguments:
             task_ids = maybe_list(arguments.get("task_id")) or ()
