@@ -412,13 +412,17 @@ def firings(monkeypatch: pytest.MonkeyPatch) -> list[firing.FiringResult]:
     return results
 
 
-@pytest.mark.parametrize(
-    "concurrency", ["allow", "skip", "queue", "cancel_running", {"key": "k", "max": 1}], ids=str
-)
+@pytest.mark.parametrize("concurrency", ["allow", "skip", "queue", {"key": "k", "max": 1}], ids=str)
 def test_missed_times_take_one_transaction(stage: Stage, firings, concurrency) -> None:
     job = missed_minutes(stage, 20, concurrency=concurrency)
     rounds(stage.loop(), lambda: len(stage.bench.runs(job)) == 20)
     assert [result.due for result in firings] == [20]
+
+
+def test_missed_times_that_replace_each_other_end_as_punctual_ones_would(stage: Stage) -> None:
+    job = missed_minutes(stage, 5, concurrency="cancel_running")
+    rounds(stage.loop(), lambda: len(stage.bench.runs(job)) == 5)
+    assert stage.bench.runs(job, "status, reason") == [*[("cancelled", "replaced")] * 4, ("queued", None)]
 
 
 @pytest.mark.parametrize("overlap", ["allow", "queue"])

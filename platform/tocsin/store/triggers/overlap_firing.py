@@ -166,7 +166,9 @@ def fire_with_overlap_policy(
             result.stale += 1
         elif plan is not None:
             further = []
-            if plan.next is not None and trigger.jitter_us == job.jitter_us:
+            # Under `cancel_running`, the status of a replaced run would depend on the size of the batch.
+            replaces = job.limit.overlap is Overlap.CANCEL_RUNNING
+            if plan.next is not None and trigger.jitter_us == job.jitter_us and not replaces:
                 following = (trigger.spec_id or 0, plan.next, trigger.jitter_us)
                 further = plans.missed(conn, following, args["now"], budget // len(triggers) - 1)
             result.due += len(further)
@@ -444,13 +446,13 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     # Released runs go before new ones, unless the newest run replaces the others.
     replaces = limit.overlap is Overlap.CANCEL_RUNNING
     runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
-    runs = runs if replaces else sorted(runs, key=lambda run: run.is_further)
+    runs = sorted(runs, key=lambda run: run.is_further)
     regular, requested = ([run for run in runs if run.is_requested is value] for value in (False, True))
     is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
     waits = [run.status == RunStatus.WAITING for run in regular]
     active = live.active + live.active_requested
     # Missed times arrive one after the other, also in one transaction: the oldest one starts first.
-    together = len(regular) - (0 if replaces else sum(run.is_further for run in regular))
+    together = len(regular) - sum(run.is_further for run in regular)
     verdicts = admit(limit, active, live.waiting, waits[:together], is_overtaken=is_overtaken)
     for _ in regular[together:]:
         waiting = live.waiting - sum(waits) + verdicts.count(Admission.WAITING)
