@@ -38,6 +38,17 @@ def test_old_run_does_not_cover_times_without_a_record(tocsin: Deployment, when:
     )
 
 
+@pytest.mark.slow
+def test_manual_run_before_a_missed_time_is_the_last_outcome(tocsin: Deployment) -> None:
+    tocsin.job("extract", "0 2 * * *", catchUp="none")
+    tocsin.run_for("extract", TWO - DAY)
+    tocsin.settle()
+    tocsin.at(THREE + MINUTE)
+    tocsin.job("load", "0 * * * *", after={"jobs": "extract", "when": "ended"})
+    tocsin.at(THREE + HOUR)
+    assert tocsin.inputs("load") == [{"extract": TWO - DAY}]
+
+
 def test_runs_of_a_replaced_schedule_count(tocsin: Deployment) -> None:
     tocsin.job("extract", "0 2 * * *")
     tocsin.job("load", "0 3 * * *", after="extract")

@@ -521,7 +521,7 @@ def test_five_sequences_agree_with_the_model(tocsin: Deployment) -> None:
 
 @pytest.mark.slow
 @pytest.mark.ci_cases("22-3")
-@pytest.mark.parametrize(("number", "sequences"), [(22, 3), *((number, 25) for number in range(301, 321))])
+@pytest.mark.parametrize(("number", "sequences"), [(22, 3), *((number, 25) for number in range(300, 320))])
 def test_sequences_with_a_lead_agree_with_the_model(tocsin: Deployment, number: int, sequences: int) -> None:
     tocsin.has_lead, tocsin.prepared_starts = True, 0
     assert check(tocsin, number, sequences)["sequence"] >= sequences

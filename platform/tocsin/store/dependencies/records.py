@@ -70,12 +70,13 @@ def read(
     until = [max(period.until, at or period.until) for period, at in zip(periods, needed, strict=True)]
     low, high = min(*since, *filter(None, needed), until[0]), max(until)
     arguments = {"partition": job.partition_id, "job": job.job_id, "low": low, "high": high}
-    manual = [
-        at for (at,) in _scan(conn, sql.MANUAL_TIMES, arguments, low, high)
-        if schedule and schedules.next_after(schedule, at - _MICROSECOND) == at
-    ]  # fmt: skip
+    manual = _manual_times(conn, schedule, arguments, low, high)
     arguments |= {"since": since, "until": until, "needed": needed, "manual": manual}
     times = _repaired_times(conn, job, arguments)
+    # The last time before an empty period may be that of a manual run before `low`.
+    oldest = min(item.last_at for items in times for item in items) if all(times) else None
+    if (oldest is None or oldest < low) and (older := _manual_times(conn, schedule, arguments, oldest, low)):
+        times = _repaired_times(conn, job, arguments | {"manual": [*older, *manual]})
     latest = [max(of_period, key=lambda times: times.last_at, default=None) for of_period in times]
     keys = {key_at(job.job_id, last.run_at) for last in latest if last}
     outputs = {row.scheduled_at: row for row in related_runs.read_runs(conn, sql.OUTPUTS, keys)}
@@ -93,6 +94,20 @@ def _scan(
         return named_rows(conn, days.bind(statement), arguments)
 
     return scan(conn, read_days, low=low, high=high)
+
+
+def _manual_times(
+    conn: Connection,
+    schedule: schedules.Schedule | None,
+    arguments: dict[str, Any],
+    low: datetime | None,
+    high: datetime,
+) -> list[datetime]:
+    """Return the times of the schedule from `low` to `high` that have a manual run."""
+    if schedule is None:
+        return []
+    rows = _scan(conn, sql.MANUAL_TIMES, arguments | {"low": low, "high": high}, low, high)
+    return [at for (at,) in rows if schedules.next_after(schedule, at - _MICROSECOND) == at]
 
 
 def _repaired_times(conn: Connection, job: Any, arguments: dict[str, Any]) -> list[list[_Times]]:

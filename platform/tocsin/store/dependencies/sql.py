@@ -57,7 +57,8 @@ _OF_JOB = "r.partition_id = %(partition)s AND r.job_id = %(job)s AND ON_DAYS(r.s
 # Index: runs_pkey of the days between.
 MANUAL_TIMES = f"""
 SELECT r.scheduled_at FROM runs r
-WHERE {_OF_JOB} AND r.scheduled_at BETWEEN %(low)s AND %(high)s AND r.origin = 'manual' AND {HAS_OWN_TIME}
+WHERE {_OF_JOB} AND r.scheduled_at BETWEEN coalesce(%(low)s::timestamptz, '-infinity') AND %(high)s
+  AND r.origin = 'manual' AND {HAS_OWN_TIME}
 """
 _COUNTS = f"""{_OF_JOB} AND r.rerun_of IS NULL
     AND (r.origin IN ('schedule', 'backfill') AND r.stands_for IS NULL OR r.scheduled_at = ANY(%(manual)s))"""
