@@ -84,19 +84,19 @@ class MaskedStream:
         undecided = max(self._mask.longest - 1, 0)
         if len(self._held) < undecided + min(undecided, _BLOCK):
             return b""  # searching after every few bytes would be slow
-        return self._release(len(self._held) - undecided)
+        return self._release(len(self._held) - undecided, self._mask.found(self._held))
 
     def end(self) -> bytes:
         """End the stream; return the remaining data."""
-        decided = max([self._covered, *(end for _, end in self._mask.found(self._held))])
-        dangling = self._mask.dangling(self._held[decided:])
+        spans = self._mask.found(self._held)
+        dangling = self._mask.dangling(self._held[max(self._covered, spans[-1][1] if spans else 0) :])
         self._held = self._held[: len(self._held) - dangling]
-        return self._release(len(self._held)) + (MASK if dangling else b"")
+        return self._release(len(self._held), spans) + (MASK if dangling else b"")
 
-    def _release(self, upto: int) -> bytes:
+    def _release(self, upto: int, spans: list[tuple[int, int]]) -> bytes:
         """Return the bytes before `upto`: no value that begins there can extend beyond the held data."""
         data, out, at = self._held, bytearray(), self._covered
-        for start, end in self._mask.found(data):
+        for start, end in spans:
             if start >= upto:
                 break
             if start >= at:

@@ -42,6 +42,7 @@ logger = logging.getLogger(__name__)
 FINISH_BYTES = 4_194_304
 FINISH_SECONDS = 0.02  # minimum time between the starts of two statements
 DEFER_SECONDS = 2.0
+TAIL_SECONDS = 0.3  # after a backlog, its last calls still wait for connections
 _BACKLOG_CHECK_SECONDS = 0.05
 _MAX_DEFERRED_MS = 2**15 - 1
 
@@ -56,6 +57,7 @@ class Finisher:
         self._batch = group.settings.claim_batch
         self._ended: deque[Attempt] = deque()
         self._deferred: deque[Attempt] = deque()
+        self._busy_until = -inf  # monotonic seconds
         self._added = asyncio.Event()
         self._throttle = Throttle(FINISH_SECONDS)
 
@@ -63,7 +65,7 @@ class Finisher:
         """Add an attempt that has ended."""
         if attempt.result is None:
             self._drop(attempt)
-        elif self._has_backlog() and _can_be_deferred(attempt) and self._attempts.lend(attempt):
+        elif self._is_busy() and _can_be_deferred(attempt) and self._attempts.lend(attempt):
             if not self._deferred:
                 asyncio.get_running_loop().call_later(_BACKLOG_CHECK_SECONDS, self._end_deferrals)
             self._deferred.append(attempt)
@@ -74,9 +76,15 @@ class Finisher:
             self._ended.append(attempt)
             self._added.set()
 
+    def _is_busy(self) -> bool:
+        now = clock.monotonic()
+        if self._has_backlog():
+            self._busy_until = now + TAIL_SECONDS
+        return now < self._busy_until
+
     def _end_deferrals(self) -> None:
         """Pass on the results that have waited long enough, or all of them after the backlog."""
-        limit = clock.monotonic() - DEFER_SECONDS if self._has_backlog() else inf
+        limit = clock.monotonic() - DEFER_SECONDS if self._is_busy() else inf
         while self._deferred and (self._deferred[0].ended_at or 0.0) <= limit:
             self._ended.append(_with_deferral(self._deferred.popleft()))
             self._added.set()

@@ -173,6 +173,20 @@ async def test_success_yields_to_starts_until_the_backlog_ends(monkeypatch) -> N
 
 @pytest.mark.slow
 @on_a_loop
+async def test_success_yields_to_the_last_calls_of_a_backlog(monkeypatch) -> None:
+    monkeypatch.setattr(finisher, "DEFER_SECONDS", 0.1)
+    monkeypatch.setattr(finisher, "TAIL_SECONDS", 3600)
+    async with Scene(slots=1).working() as scene:
+        first, others, go = await _end_one_during_a_backlog(scene, Succeeded())
+        go.set()
+        await scene.ended(first, *others)
+        (last,) = scene.queue(1)
+        await scene.ended(last)
+    assert last.last.deferred_ms is not None
+
+
+@pytest.mark.slow
+@on_a_loop
 async def test_success_is_stored_although_the_backlog_continues(monkeypatch) -> None:
     monkeypatch.setattr(finisher, "DEFER_SECONDS", 0.1)
     async with Scene(slots=1).working() as scene:
