@@ -32,27 +32,29 @@ REPLICAS = 3  # copies of each message in RabbitMQ; each is assumed to cost as m
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """Size of a cluster. Each role has dedicated machines; each shard and broker has `cores` cores."""
+    """Size of a cluster. Each role has dedicated machines; each shard has `cores` cores."""
 
     nodes: int
     shards: int
     brokers: int
     workers: int
     cores: int = 8
+    broker_cores: int = 8
 
     @property
     def all_cores(self) -> int:
-        return self.nodes + self.workers + self.cores * (self.shards + self.brokers)
+        return self.nodes + self.workers + self.cores * self.shards + self.broker_cores * self.brokers
 
 
 CLUSTERS = (
+    Cluster(nodes=2, shards=1, brokers=3, workers=12, broker_cores=1),
     Cluster(nodes=3, shards=2, brokers=3, workers=12),
     Cluster(nodes=6, shards=2, brokers=3, workers=24),
     Cluster(nodes=12, shards=4, brokers=6, workers=48),
     Cluster(nodes=24, shards=8, brokers=6, workers=96),
 )
 
-MODEST = Cluster(nodes=2, shards=1, brokers=3, workers=2, cores=2)
+MODEST = Cluster(nodes=2, shards=1, brokers=3, workers=2, cores=2, broker_cores=2)
 
 
 def costs(values: dict[str, float], burst: str) -> dict[str, float]:
@@ -60,29 +62,40 @@ def costs(values: dict[str, float], burst: str) -> dict[str, float]:
     return {role: max(values[f"{burst}, CPU of {role}"], 1.0) / 1e6 for role in (*ROLES, "target")}
 
 
+def costs_when_due(values: dict[str, float], burst: str) -> dict[str, float]:
+    """Return the part of `costs` that remains at the due time of a single burst, and the share of firing in it.
+
+    Workers fire the runs that they have prepared, so no node has to.
+    """
+    ahead = {role: values.get(f"{burst}, CPU of {role} ahead", 0.0) / 1e6 for role in (*ROLES, "target")}
+    remaining = {role: max(cost - ahead[role], 1e-6) for role, cost in costs(values, burst).items()}
+    return remaining | {"firing": 0.01 if ahead["worker"] else FIRING}
+
+
 def stations(cost: dict[str, float], cluster: Cluster | None) -> tuple[list[Station], dict[str, float]]:
     """Return the stations and the cores per host of a cluster, or of the two-core benchmark machine for `None`."""
+    firing = cost.get("firing", FIRING)
     if cluster is None:
         same_host = {"host": "one"}
         pipeline = [
             Station(name="node", cost=cost["node"], processes=1, **same_host),
-            Station(name="firing", cost=cost["postgres"] * FIRING, processes=1, **same_host),
+            Station(name="firing", cost=cost["postgres"] * firing, processes=1, **same_host),
             Station(name="broker", cost=cost["rabbitmq"], processes=2, **same_host),
-            Station(name="claims", cost=cost["postgres"] * (1 - FIRING), processes=2, **same_host),
+            Station(name="claims", cost=cost["postgres"] * (1 - firing), processes=2, **same_host),
             Station(name="worker", cost=cost["worker"] + cost["target"], processes=1, **same_host),
         ]
         return pipeline, {"one": 2.0}
-    database, broker = cluster.shards * cluster.cores, cluster.brokers * cluster.cores
+    database, broker = cluster.shards * cluster.cores, cluster.brokers * cluster.broker_cores
     pipeline = [
         Station(name="node", cost=cost["node"], processes=cluster.nodes, host="nodes"),
         Station(
             name="firing",
-            cost=cost["postgres"] * FIRING,
+            cost=cost["postgres"] * firing,
             processes=cluster.nodes * cluster.shards,
             host="database",
         ),
         Station(name="broker", cost=cost["rabbitmq"] * REPLICAS, processes=broker, host="broker"),
-        Station(name="claims", cost=cost["postgres"] * (1 - FIRING), processes=database, host="database"),
+        Station(name="claims", cost=cost["postgres"] * (1 - firing), processes=database, host="database"),
         Station(name="worker", cost=cost["worker"], processes=cluster.workers, host="workers"),
     ]
     cores = {"nodes": cluster.nodes, "database": database, "broker": broker, "workers": cluster.workers}
@@ -106,9 +119,8 @@ def simulated(
 def text(results: dict[str, Any]) -> str:
     """Render the page."""
     values = _medians(results)
-    by_shape = {shape: costs(values, f"{shape}, large burst") for shape in SHAPES}
     head = _HEAD.format(jobs=values["plain, large burst, jobs"])
-    return head + _cores(results) + _store(values) + _burst(by_shape) + _validation(results)
+    return head + _cores(results) + _store(values) + _burst(values) + _validation(results)
 
 
 def _cores(results: dict[str, Any]) -> str:
@@ -149,8 +161,9 @@ def _store(values: dict[str, float]) -> str:
     return "".join(lines)
 
 
-def _burst(by_shape: dict[str, dict[str, float]]) -> str:
+def _burst(values: dict[str, float]) -> str:
     """Render the section on bursts, for clusters of several sizes."""
+    by_shape = {shape: costs_when_due(values, f"{shape}, large burst") for shape in SHAPES}
     plain, usual = (simulated(cost, MODEST, MIDNIGHT)[1] for cost in by_shape.values())
     seconds = [
         sum(cost[role] * (REPLICAS if role == "rabbitmq" else 1) for role in ROLES) * PEAK
@@ -163,10 +176,14 @@ def _burst(by_shape: dict[str, dict[str, float]]) -> str:
         )
     ]  # fmt: skip
     for (shape, cost), cluster in product(by_shape.items(), CLUSTERS):
-        percentiles = [simulated(cost, cluster, PEAK, *scenario) for scenario in ((1, 0), (10, 0), (10, 60))]
+        whole = costs(values, f"{shape}, large burst")  # a lasting load leaves no time to work ahead
+        percentiles = [
+            simulated(cost, cluster, PEAK),
+            *(simulated(whole, cluster, PEAK, 10, jitter) for jitter in (0, 60)),
+        ]
         cells = " | ".join(f"{p50:.1f} s, {p99:.1f} s" for p50, p99 in percentiles)
         lines.append(
-            f"| {shape} | {cluster.nodes} | {cluster.shards} × {cluster.cores} | {cluster.brokers} × {cluster.cores} |"
+            f"| {shape} | {cluster.nodes} | {cluster.shards} × {cluster.cores} | {cluster.brokers} × {cluster.broker_cores} |"
             f" {cluster.workers} | {cluster.all_cores} | {cells} |\n"
         )
     return "".join(lines)
@@ -179,7 +196,7 @@ def measured(results: dict[str, Any]) -> list[tuple[str, int, tuple[float, float
         count, p50, p99 = (
             values[f"{shape}, {size}, {name}"] for name in ("jobs", "lateness p50", "lateness p99")
         )
-        distribution = lateness([(0.0, count)], *stations(costs(values, f"{shape}, {size}"), None))
+        distribution = lateness([(0.0, count)], *stations(costs_when_due(values, f"{shape}, {size}"), None))
         comparisons.append(
             (shape, int(count), (p50, p99), (percentile(distribution, 0.5), percentile(distribution, 0.99)))
         )
@@ -234,9 +251,9 @@ The figures in this section are simulated. If {midnight:,} runs are due at midni
 You need at least *runs per second × seconds per call ÷ {slots}* worker processes, and *runs due ÷ {slots}* to start a whole
 burst immediately. The figures below assume that targets respond immediately.
 
-{peak:,} runs need {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual ones, so starting them within one second takes at
+Once they are due, {peak:,} runs need {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual ones, so starting them within one second takes at
 least that many cores. The table shows the p50 and p99 start lateness for a single burst of this size, one
-burst per second for ten seconds, and the same ten bursts with `jitter: 60s`.
+burst per second for ten seconds, and the same ten bursts with `jitter: 60s`. Only the single burst is [prepared ahead](scaling.md#bursts).
 
 | jobs | nodes | shards | brokers | workers | cores | one burst | ten bursts | ten bursts, jitter |
 |---|---:|---:|---:|---:|---:|---|---|---|

@@ -44,6 +44,7 @@ SHAPES = {
 ROLES = ("node", "postgres", "rabbitmq", "worker")
 _BATCH = 500  # jobs per request
 _BEFORE, _BEFORE_PER_JOB = 6, 0.001  # seconds in which nodes and workers prepare; their CPU time counts
+_SAMPLE = timedelta(seconds=0.1)  # before the due time, so that reading the CPU time delays no run
 _AFTER = 1.5  # seconds after the last call, in which workers store the outcomes
 _PATIENCE = 900  # seconds
 _SIZES = """
@@ -70,6 +71,7 @@ class Burst:
 
     delays: list[float]  # sorted
     cpu: dict[str, float]  # seconds per run, by role
+    cpu_ahead: dict[str, float]  # the part of it before the due time
     creation_rate: float
     job_bytes: float
     history_bytes: float
@@ -191,6 +193,8 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
         stand.wait_until(conn, due - lead)
         before, meter = sizes(), Meter(pids | {"target": target.pid})
         meter.start()
+        stand.wait_until(conn, due - _SAMPLE)
+        ahead = meter.seconds()
         while int(witness.get("/count").text) < count:
             if datetime.now(UTC) > due + timedelta(seconds=_PATIENCE):
                 raise SystemExit(f"the burst of {shape} jobs has not ended within {_PATIENCE} s")
@@ -200,6 +204,7 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
         cpu, after = meter.seconds(), sizes()
         return Burst(
             delays=sorted(witness.get("/delays").json()), cpu={role: used / count for role, used in cpu.items()},
+            cpu_ahead={role: used / count for role, used in ahead.items()},
             creation_rate=creation_rate, job_bytes=(before[0] - empty[0]) / count,
             history_bytes=(after[1] - before[1]) / count, wal_bytes=(after[2] - before[2]) / count,
         )  # fmt: skip
@@ -229,6 +234,7 @@ def figures_of(
         ("runs started", count / burst.delays[-1], "/s"),
     ]
     details += [(f"CPU of {role}", burst.cpu[role] * 1e6, "µs") for role in (*ROLES, "target")]
+    details += [(f"CPU of {role} ahead", burst.cpu_ahead[role] * 1e6, "µs") for role in (*ROLES, "target")]
     if size == "large burst":
         details += [("jobs created", burst.creation_rate, "/s"), ("a job", burst.job_bytes, "bytes")]
         details += [
