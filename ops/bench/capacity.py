@@ -207,9 +207,14 @@ def _medians(results: dict[str, Any]) -> dict[str, float]:
     return {row["figure"]: row["median"] for row in results["shapes"]["figures"]}
 
 
+def bound(seconds: float) -> str:
+    """Format an upper bound, which is rounded up."""
+    return f"{math.ceil(seconds * 10) / 10:.1f} s"
+
+
 def _validation(results: dict[str, Any]) -> str:
     return _VALIDATION + "".join(
-        f"| {shape} | {count:,} | {observed[0]:.1f} s, {observed[1]:.1f} s | {predicted[0]:.1f} s, {predicted[1]:.1f} s |\n"
+        f"| {shape} | {count:,} | {', '.join(map(bound, observed))} | {', '.join(map(bound, predicted))} |\n"
         for shape, count, observed, predicted in measured(results)
     )
 

@@ -9,7 +9,6 @@ run on its own, and every figure is backed by that file.
 from __future__ import annotations
 
 import json
-import math
 import re
 import statistics
 import subprocess
@@ -43,7 +42,7 @@ CHAPTERS = {
         "Job shapes",
         "Jobs are created through the REST API and are all due in the same second. Their target measures the lateness. Each burst "
         "is the first of one new node and one new worker. The CPU of a run is that of node, worker, PostgreSQL and RabbitMQ, "
-        "including their idle work from six seconds before the burst.",
+        "including their idle work and their preparation of the burst.",
     ),
     "spread": (
         "Runs one by one",
@@ -104,10 +103,10 @@ PostgreSQL with its default settings and 30 days of history. One machine runs ev
 TLS, one API process, one node, one worker, the peers and the target. Machines differ and are noisy, so trust the ratios, whose
 sides are measured in the same run. Runs behind each median: {rounds} for workflows and the burst of {jobs}, {spread} for runs one by one, 1 for the others.
 
-`make bench ARGS=--main` installs the servers, measures for 15 to 30 minutes, and writes this page,
+`make bench ARGS=--main` installs the servers, measures for about 40 minutes, and writes this page,
 [capacity](capacity.md) and [all figures](../internals/benchmarks.md). It includes Temporal if `temporal` is on the PATH.
 
-"""
+Machine: """
 
 Results = dict[str, dict[str, Any]]
 
@@ -189,10 +188,13 @@ def text(results: Results) -> str:
         "spread": "Runs one by one",
         "shapes": "All other figures",
     }
-    sources = "".join(
-        f"- {subject}: {_source(results[bench])}\n" for bench, subject in subjects.items() if bench in results
+    dates = "".join(
+        f"- {subject}: {_date(results[bench])}\n" for bench, subject in subjects.items() if bench in results
     )
-    return f"# Performance\n\n{_JOBS}{answers}{method}{sources}"
+    machine = results["shapes"]["machine"].partition("; tocsin")[
+        0
+    ]  # the page of all figures has the libraries
+    return f"# Performance\n\n{_JOBS}{answers}{method}{machine}.\n\n{dates}"
 
 
 def _medians(results: Results) -> dict[str, float]:
@@ -202,11 +204,6 @@ def _medians(results: Results) -> dict[str, float]:
         if bench in results
         for row in results[bench]["figures"]
     }
-
-
-def _bound(seconds: float) -> str:
-    """Format an upper bound, which is rounded up."""
-    return f"{math.ceil(seconds * 10) / 10:.1f} s"
 
 
 def _headline(results: Results) -> str:
@@ -221,11 +218,11 @@ def _headline(results: Results) -> str:
     ]
     for steps in (1, 10):
         own, peer = (
-            f"{number(max(_modes(values, system, f'{steps}-step, rate')))} a second,"
-            f" {number(min(_modes(values, system, f'{steps}-step, alone')))} ms for one alone"
+            f"{number(values[f'{system} with threads, {steps}-step, rate'])} a second,"
+            f" {number(values[f'{system} with threads, {steps}-step, alone'])} ms for one alone"
             for system in ("tocsin", "DBOS")
         )
-        rows.append(f"| {steps}-step workflows | {own} | DBOS: {peer} |")
+        rows.append(f"| {steps}-step workflows, called from threads | {own} | DBOS: {peer} |")
     return "\n".join(rows)
 
 
@@ -234,9 +231,8 @@ def _modes(values: dict[str, float], system: str, figure: str) -> list[float]:
     return [values[f"{system}{mode}, {figure}"] for mode in ("", " with threads")]
 
 
-def _source(result: dict[str, Any]) -> str:
-    commit = f", commit {result['commit']}" if "commit" in result else ""
-    return f"{result['date']}{commit}; {result['machine']}"
+def _date(result: dict[str, Any]) -> str:
+    return f"{result['date']}, commit {result['commit']}" if "commit" in result else str(result["date"])
 
 
 def _backlog(results: Results) -> str:
@@ -275,11 +271,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         else ""
     )
     lateness = [
-        f"{_bound(values[f'{shape}, burst, lateness p50'])} and 99 % within {_bound(values[f'{shape}, burst, lateness p99'])}"
+        f"{capacity.bound(values[f'{shape}, burst, lateness p50'])} and 99 % within {capacity.bound(values[f'{shape}, burst, lateness p99'])}"
         for shape in _SHAPES
-    ]
-    gigabytes = [
-        f"{values[f'{shape}, large burst, a job'] * capacity.JOBS / 1e9:.0f} GB" for shape in _SHAPES
     ]
     hours = [
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
@@ -293,7 +286,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
     return [
         (
             "How many runs a second?",
-            f"On {cores}, PostgreSQL and RabbitMQ included, with {large} jobs due together: {both('large burst, runs started', '/s')}.",
+            f"On {cores}, PostgreSQL and RabbitMQ included, with {large} jobs due together: {both('large burst, runs started', '/s')}."
+            " Workers [prepare a burst](scaling.md#bursts) before it is due, so a lasting load reaches a lower rate.",
         ),
         (
             "How late do they start?",
@@ -303,7 +297,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         (
             "How does it compare?",
             f"With {value('plain, burst, jobs')} schedules due together, celery beat sends {value('beat, entries sent')} tasks a second to the"
-            f" broker and RedBeat {value('redbeat, entries sent')}. tocsin records and executes {value('plain, burst, runs started')} runs a second.",
+            f" broker and RedBeat {value('redbeat, entries sent')}. tocsin records and executes {value('plain, burst, runs started')} plain"
+            f" or {value('usual, burst, runs started')} usual runs a second.",
         ),
         (
             "How fast are workflows?",
@@ -315,18 +310,17 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         ),
         (
             "What do ten million jobs cost?",
-            f"[With ten million plain ones](../internals/benchmarks.md#ten-million-jobs) in one database, they take"
-            f" {size['jobs and triggers with indexes']['median']:.0f} GB. A run then costs"
+            f"[With ten million plain ones](../internals/benchmarks.md#ten-million-jobs) in one database, a run costs"
             f" {size['burst, CPU of a run']['ratio']:.1f} times as much CPU as in an empty database in a burst, and"
             f" {size['100 a second, CPU of a run']['ratio']:.1f} times at 100 a second. Extrapolated from {large}, one API process"
-            f" creates them in {hours[0]}; usual ones take {gigabytes[1]} and {hours[1]}."
-            f" `tocsin apply` creates {value('apply, rate')} jobs a second.",
+            f" creates them in {hours[0]}, and usual ones in {hours[1]}."
+            f" `tocsin apply` creates {value('apply, rate')} jobs a second. [Capacity planning](capacity.md#storage) has the storage.",
         ),
         (
             "What does a run cost?",
             f"CPU of node, worker, PostgreSQL and RabbitMQ in a burst: {both('large burst, CPU of a run', ' µs')}. Runs"
             f" that are due one by one cost {value('100 a second, CPU of a run')} µs at 100 a second and"
-            f" {value('500 a second, CPU of a run')} µs at 500; 99 % start within {_bound(values['500 a second, lateness p99'])}. History:"
+            f" {value('500 a second, CPU of a run')} µs at 500; 99 % start within {capacity.bound(values['500 a second, lateness p99'])}. History:"
             f" {both('large burst, a run in the history', ' bytes')}.",
         ),
     ]
@@ -351,7 +345,7 @@ def tables(results: Results) -> str:
             if bench in _THROUGH_PUBLIC_INTERFACES
             else "Benchmark of components: it writes its load to the database or the broker itself."
         )
-        parts.append(f"\n{method} {_source(result)}\n")
+        parts.append(f"\n{method} {_date(result)}; {result['machine']}\n")
     return "".join(parts)
 
 
