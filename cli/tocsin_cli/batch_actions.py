@@ -118,7 +118,8 @@ def check_count(noun: str, count: int, expect: int | None) -> None:
             f"expected {counted(expect, noun)}, found {count}",
             exit_code=ExitCode.CONFLICT,
             code="count_differs",
-            fix=f"list the {noun}s, and use --expect {count} if you mean all of them",
+            fix=f"list the {noun}s, and "
+            + (f"use --expect {count} if you mean all of them" if count else "correct the filter"),
         )
 
 

@@ -42,7 +42,7 @@ from tocsin_cli.dev.samples import (
     sample_workflows,
     start_canary,
 )
-from tocsin_cli.dev.stores import Stores, secret_key
+from tocsin_cli.dev.stores import KEY_VARIABLES, Stores, secret_key
 from tocsin_cli.dev.target import Target
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
@@ -157,8 +157,8 @@ class DevServer:
                 self._console.step("loading the demo data")
                 demo.load(client, self._stores.postgres.url, target)
         seconds = monotonic() - begin
-        names = ("TOCSIN_DATABASE_URL", "TOCSIN_BROKER_URL", "TOCSIN_HTTP_ALLOW")
-        exported = " ".join(f"{name}={shlex.quote(variables[name])}" for name in names)
+        names = ("TOCSIN_DATABASE_URL", "TOCSIN_BROKER_URL", "TOCSIN_HTTP_ALLOW", *KEY_VARIABLES)
+        exported = " ".join(f"{name}={shlex.quote(variables[name])}" for name in names if name in variables)
         self._console.step(f"settings for other processes: export {exported}")
         self._console.banner(
             Banner(

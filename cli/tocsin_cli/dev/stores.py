@@ -27,7 +27,7 @@ _FAST: dict[str, str | int | bool] = {
     "shared_buffers": "64MB",
 }
 _WATCH_SECONDS = 0.1
-_VARIABLES = ("TOCSIN_SECRET_KEY", "TOCSIN_SECRET_KEY_FILE")
+KEY_VARIABLES = ("TOCSIN_SECRET_KEY", "TOCSIN_SECRET_KEY_FILE")
 
 
 @dataclass(slots=True)
@@ -85,15 +85,15 @@ class Stores:
 
 def secret_key(data: Path | None) -> dict[str, str]:
     """Return the key setting for the children, empty if the environment has one. Raises OSError."""
-    if any(os.environ.get(name) for name in _VARIABLES):
+    if any(os.environ.get(name) for name in KEY_VARIABLES):
         return {}
     if data is None:
-        return {_VARIABLES[0]: secrets.token_hex(32)}
+        return {KEY_VARIABLES[0]: secrets.token_hex(32)}
     file = data / "secret.key"
     if not file.exists():
         with open(file, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as new:
             new.write(secrets.token_hex(32) + "\n")
-    return {_VARIABLES[1]: str(file.resolve())}
+    return {KEY_VARIABLES[1]: str(file.resolve())}
 
 
 def _watch(name: str, pid: int, events: Events) -> None:

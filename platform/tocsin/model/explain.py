@@ -178,7 +178,7 @@ _ENDS = {
     "cancelled": "was cancelled",
     "skipped": "was skipped",
 }
-_REQUESTERS = {"manual": "manual run"}
+_REQUESTERS = {"manual": "manual run", "redrive": "retry"}
 _LATE_FIXES = {
     "late_node": "See `tocsin help TocsinSchedulesOverdue` if runs are often late.",
     "late_worker": "Start another worker, or see `tocsin help TocsinRunsStartLate`.",
@@ -270,10 +270,10 @@ def _steps(facts: Facts, run: RunFacts) -> Iterator[Step]:
         yield Step(at=run.created_at, text=f"due; {facts.owner_at(run.created_at)}, {late} late")
     else:
         yield Step(at=run.created_at, text=f"started as a {first.by} run")
+    for failure in run.failures:  # first, because a last failure has the time of its execution's end
+        yield Step(at=failure.at, text=f"attempt {failure.attempt} failed: {failure.text}")
     for execution in run.account.executions:
         yield from _execution_steps(run, execution)
-    for failure in run.failures:
-        yield Step(at=failure.at, text=f"attempt {failure.attempt} failed: {failure.text}")
     for other in run.blocking:
         end = f"until {facts.text(other.ended_at)}" if other.ended_at else "and has not ended"
         text = f"the run of {facts.text(other.scheduled_at)} was active {end}"
@@ -302,9 +302,7 @@ def _gap(facts: Facts, gap: GapFacts) -> Explanation:
     recorded = Step(at=gap.recorded_at, text="recorded as not run")
     match gap.reason:
         case GapReason.PAUSED:
-            return _paused(
-                facts, (*_pause_steps(facts), Step(at=gap.recorded_at, text="the job was changed or resumed"))
-            )
+            return _paused(facts, _in_order(facts, (*_pause_steps(facts), recorded)))
         case GapReason.EXCLUDED:
             return _excluded(facts, gap.schedule, (recorded,))
         case GapReason.EDITED:

@@ -76,6 +76,7 @@ class Connection(asyncio.Protocol):
         self.closed = False
         self._keep = True  # whether another request may follow the last response
         self._is_parser_ready = False  # the parser has seen the end of the last response, and is still strict
+        self._in_body, self._until_close, self._bytes = False, False, 0  # it may close before its first call
         self.idle_since = self.idle_until = 0.0  # monotonic seconds; set by the pool
         self.keep_alive: bytes | None = None  # the Keep-Alive header of the last response
 

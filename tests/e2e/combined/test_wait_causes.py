@@ -208,3 +208,14 @@ def test_replaced_retry_is_not_called_missed(tocsin: Deployment) -> None:
     tocsin.at(ONE)
     tocsin.at(TWO)
     assert tocsin.why("sync", ONE)["code"] == "replaced"
+
+
+def test_steps_of_a_retried_failure_are_in_order(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 1 * * *", "fail", retryPolicy={"maxAttempts": 1})
+    tocsin.at(ONE)
+    tocsin.at(ONE + MINUTE)
+    tocsin.serve("sync", "succeed")
+    tocsin.redrive("sync", ONE)
+    tocsin.settle()
+    texts = [step["text"].partition(":")[0] for step in tocsin.why("sync", ONE)["steps"]]
+    assert texts[-4:] == ["attempt 1 failed", "failed", "started again by a retry", "succeeded"]

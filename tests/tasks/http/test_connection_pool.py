@@ -260,6 +260,22 @@ def test_slow_https_target_gets_all_calls_concurrently(
     assert asyncio.run(main()) == [b"ok"] * BURST
 
 
+def test_connection_that_was_opened_ahead_can_close_unused() -> None:
+    async def main() -> list[dict]:
+        errors: list[dict] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
+        async with await asyncio.start_server(Server(), "127.0.0.1", 0) as listener:
+            pool = ConnectionPool(GuardedNetwork(parse_egress(LOOPBACK)), idle_limit=10)
+            await pool.warm_up(Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1]), 1)
+            pool.close()
+            reported = asyncio.Event()
+            asyncio.get_running_loop().call_soon(reported.set)  # after the transport has reported its end
+            await reported.wait()
+            return errors.copy()
+
+    assert asyncio.run(main()) == []
+
+
 def test_calls_use_the_connections_that_were_opened_ahead() -> None:
     async def main() -> None:
         server = Server()
