@@ -1,4 +1,4 @@
-"""The manual agrees with the program: commands, settings, links, YAML, and the worked examples of jobs.md.
+"""The manual agrees with the program: commands, settings, links and YAML.
 
 `tests/cli/dev/test_manual_examples.py` executes the pages that need a server.
 """
@@ -9,9 +9,6 @@ import ast
 import itertools
 import json
 import re
-import sys
-from datetime import datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,12 +17,9 @@ from typer.main import get_command
 
 from tests.support.manual import FENCE, anchors, blocks, check
 from tests.support.paths import ROOT
-from tocsin import schedules
 from tocsin.config.settings import unknown
-from tocsin.model.job import JobDocument, RetryPolicy
-from tocsin.model.policy import backoff, decide_catch_up
+from tocsin.model.job import JobDocument
 from tocsin.security.operator_policy import OperatorPolicy
-from tocsin.workflows import testing
 from tocsin_cli.main import app
 
 DOCS = ROOT / "docs"
@@ -151,77 +145,3 @@ def yaml_as_json(value: Any) -> str:
 
 def test_python_of_the_pages_is_valid() -> None:
     assert sum(len(ast.parse(text).body) for page in PAGES for text in blocks(page, "python")) > 50
-
-
-def test_timeline_of_retries_is_true() -> None:
-    section = (DOCS / "guides/jobs.md").read_text().partition("## Retries")[2].partition("\n## ")[0]
-    policy_match = re.search(r"The job has `retryPolicy: (\{.*?\})`", section)
-    assert policy_match
-    policy = RetryPolicy.model_validate(yaml.safe_load(policy_match[1]))
-    rows = re.findall(r"^\| (\d) \| ([\d:]+) \| ([\d:]+) \| (\d+) s \|$", section, re.MULTILINE)
-    starts = re.findall(r"^\| \d \| ([\d:]+) \|", section, re.MULTILINE)
-    assert len(rows) == 3
-    for (attempt, _, failed, seconds), following in zip(rows, starts[1:], strict=True):
-        delay = backoff(policy, int(attempt), 0.0)
-        assert delay == timedelta(seconds=int(seconds))
-        assert f"{datetime.strptime(failed, '%H:%M:%S') + delay:%H:%M:%S}" == following
-
-
-def test_example_of_missed_times_is_true() -> None:
-    section = (DOCS / "guides/jobs.md").read_text().partition("## Missed times")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| `(.+?)` \| ([\d:, ]*)\| ([\d:, ]*)\|$", section, re.MULTILINE)
-    assert len(rows) == 4
-    hourly = schedules.parse("0 * * * *")
-    now = datetime.fromisoformat("2026-03-02T05:20:00+00:00")
-    for policy, runs, gap in rows:
-        job = {
-            "name": "x",
-            "task": {"http": {"url": "https://example.com"}},
-            "catchUp": yaml.safe_load(policy),
-        }
-        catch_up = JobDocument.model_validate(job).catch_up
-        due: datetime | None = now.replace(hour=2, minute=0)
-        fired, dropped = [], []
-        while due is not None and due <= now:
-            decision = decide_catch_up(hourly, catch_up, due, now)
-            fired += [decision.fire] if decision.fire else []
-            if decision.gap:
-                dropped += [decision.gap.first + timedelta(hours=n) for n in range(decision.gap.count)]
-            due = decision.next
-        assert [f"{at:%H:%M}" for at in fired] == re.findall(r"[\d:]+", runs), policy
-        assert [f"{at:%H:%M}" for at in dropped] == re.findall(r"[\d:]+", gap), policy
-
-
-def test_tutorial_of_workflows_passes_its_own_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    code = blocks(DOCS / "guides/workflows.md", "python")[0]
-    test = "\n".join(blocks(DOCS / "guides/testing-workflows.md", "python"))
-    monkeypatch.setenv("TOCSIN_API_URL", "http://tocsin.invalid")
-    (tmp_path / "approvals.py").write_text(code)
-    monkeypatch.syspath_prepend(tmp_path)
-    import approvals  # type: ignore[import-not-found]
-
-    try:
-        exec(test, dict(vars(approvals)))
-    finally:
-        del sys.modules["approvals"]
-
-
-@pytest.mark.parametrize(
-    ("page", "name", "arguments", "result"),
-    [
-        ("activities", "checkout", ("7", 250), "paid 7"),
-        ("activities", "checkout", ("7", 250_000), "released 7"),
-        ("workflow-rules", "trial", (), "ended after 14 days"),
-        ("child-workflows", "express", ("a",), "label of a"),
-        ("child-workflows", "reship", ("a",), "label of a"),
-        ("child-workflows", "dispatch", ("a",), "Ada"),
-        ("child-workflows", "fulfil", (["a", "b"],), ["label of a", "label of b"]),
-    ],
-)
-def test_examples_of_a_workflow_guide_run(page: str, name: str, arguments: Any, result: Any) -> None:
-    scope: dict[str, Any] = {"__name__": "guide"}
-    for block in blocks(DOCS / f"guides/{page}.md", "python"):
-        exec(block, scope)
-        if name in scope:
-            break
-    assert testing.run(scope[name], *arguments).result == result

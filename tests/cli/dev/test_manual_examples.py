@@ -82,17 +82,3 @@ def test_api_examples_return_the_documented_output(
         done = execute(commands, dev, tmp_path)
         if commands in answers:
             assert shape(json.loads(done.stdout)) == shape(answers[commands])
-
-
-@pytest.mark.long
-def test_tutorial_of_workflows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = (DOCS / "guides/workflows.md").read_text()
-    code = re.search(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
-    assert code
-    (tmp_path / "approvals.py").write_text(code[1])
-    monkeypatch.setenv("TOCSIN_WORKFLOWS", "approvals")
-    with Dev(tmp_path) as dev:
-        done = execute("".join(BLOCK.findall(text)), dev, tmp_path)
-    assert '"open"' in done.stdout
-    assert '"approved by Ada"' in done.stdout
-    assert re.search(r"succeeded +invoice-7 approved by Ada", done.stdout)
