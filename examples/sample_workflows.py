@@ -19,9 +19,7 @@ from tocsin import activity, workflow
 
 @activity(timeout="10s", retryPolicy={"maxAttempts": 5, "initial": "1s"})
 def charge(item: str, cents: int) -> str:
-    """Simulate a payment at a bank that sometimes does not respond."""
-    if random.random() < 0.2:
-        raise ConnectionError("the bank does not answer")
+    """Simulate a payment. An exception would be retried."""
     return f"receipt for {item}: {cents / 100:.2f}"
 
 

@@ -27,7 +27,7 @@ class Withdrawal:
         self.outside = True
         self._disconnected_since: float | None = None
         self._check_at = now + _FIRST_ASK
-        self._logged = False
+        self._reported: bool | None = None  # value of `outside` at the last warning
 
     def takes_part(self, coordinator: Coordinator, can_publish: bool, now: float) -> bool:
         """Return whether to tick the coordinator now; leave it when the grace period is over.
@@ -35,33 +35,35 @@ class Withdrawal:
         Raises CoordinationError.
         """
         if can_publish:
-            self.outside, self._disconnected_since = False, None
+            self.outside, self._disconnected_since, self._reported = False, None, None
             return True
         if self._disconnected_since is None:
             self._disconnected_since = now
-        if self.outside:
-            return self._rejoins(coordinator, now)
         disconnected = now - self._disconnected_since
-        if disconnected < GRACE * leave_factor(coordinator.members(), coordinator.node_id):
-            return True
-        log.warning(
-            "beat_withdraws seconds_without_broker=%.0f: other nodes take its partitions", disconnected
-        )
-        coordinator.close()
-        self.outside, self._check_at = True, now + ASK
-        return False
-
-    def _rejoins(self, coordinator: Coordinator, now: float) -> bool:
-        if now < self._check_at:
+        if self.outside:
+            if now >= self._check_at:
+                self.outside, self._check_at = coordinator.has_members(), now + ASK
+        elif disconnected >= GRACE * leave_factor(coordinator.members(), coordinator.node_id):
+            log.warning(
+                "beat_withdraws seconds_without_broker=%.0f: other nodes take its partitions", disconnected
+            )
+            coordinator.close()
+            self.outside, self._check_at = True, now + ASK
             return False
-        self._check_at = now + ASK
-        self.outside = coordinator.has_members()
-        if not self.outside:
-            log.warning("beat_fires_without_broker: no other node is live; runs wait in the database")
-        elif not self._logged:
-            log.warning("beat_waits: this node cannot publish, and other nodes fire its schedules")
-        self._logged = True
+        if disconnected >= GRACE:  # on a busy machine, the first connection takes seconds
+            self._report(coordinator)
         return not self.outside
+
+    def _report(self, coordinator: Coordinator) -> None:
+        if self._reported == self.outside:
+            return
+        if self.outside:
+            log.warning("beat_waits: this node cannot publish, and other nodes fire its schedules")
+        elif coordinator.members() - {coordinator.node_id}:
+            return
+        else:
+            log.warning("beat_fires_without_broker: no other node is live; runs wait in the database")
+        self._reported = self.outside
 
 
 def leave_factor(members: frozenset[str], me: str) -> float:

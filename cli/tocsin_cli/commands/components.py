@@ -9,7 +9,7 @@ import logging
 from enum import StrEnum
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -81,7 +81,17 @@ def dev(
     data: Annotated[
         Path | None, typer.Option("--data", metavar="DIR", help="Store jobs and history in this directory.")
     ] = None,
-    sample: Annotated[bool, typer.Option("--sample/--no-sample", help="Create the sample jobs.")] = True,
+    celery_app: Annotated[
+        str, typer.Option("-A", "--app", metavar="APP", help="Also run the beat of this Celery app.")
+    ] = "",
+    scheduler: Annotated[
+        Literal["beatshard.Scheduler", "beatshard.DjangoScheduler"],
+        typer.Option("-S", "--scheduler", help="Scheduler class of the app's beat."),
+    ] = "beatshard.Scheduler",
+    sample: Annotated[
+        bool | None,
+        typer.Option("--sample/--no-sample", help="Create the sample jobs. Default: yes, except with -A."),
+    ] = None,
     demo: Annotated[
         bool,
         typer.Option("--demo", help="Also create a shop's jobs and workflows, with history and failures."),
@@ -120,12 +130,16 @@ def dev(
             "--kubernetes-namespace needs TOCSIN_KUBERNETES_URL",
             "start `kubectl proxy`, and set TOCSIN_KUBERNETES_URL=http://127.0.0.1:8001",
         )
+    if scheduler != "beatshard.Scheduler" and not celery_app:
+        raise usage("--scheduler needs a Celery app", f"name it: tocsin dev -A proj -S {scheduler}")
     address = loopback(host)
     options = Options(
         host=address,
         port=port,
         data=data.resolve() if data else None,
-        sample=sample,
+        sample=not celery_app if sample is None else sample,
+        celery_app=celery_app,
+        scheduler=scheduler,
         demo=demo,
         commands=commands,
         namespaces=tuple(namespace or ()),

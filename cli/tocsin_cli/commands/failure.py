@@ -15,6 +15,7 @@ from tocsin_cli.client import Client, job_path, run_path
 from tocsin_cli.commands.run import show_details, show_summary
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.job_zones import run_clock
 from tocsin_cli.options import (
     DetailOutput,
     Format,
@@ -113,7 +114,7 @@ def list_failures(
             return
         run_filter = filters.parameters(client)
         runs = list(client.items("/dead-letters", limit, **run_filter))
-        emit(runs, output, name="runId", table=failed_run_table(Clock(mode=time, now=client.now)))
+        emit(runs, output, name="runId", table=failed_run_table(run_clock(client, time)))
         if client.more:
             count = client.get("/dead-letters", limit=1, **run_filter)["count"]
             note(f"showing {len(runs)} of {counted(count, 'run')}; use --limit to see more")
@@ -157,9 +158,7 @@ def get_failure(
             return
         if output in (Format.TABLE, Format.WIDE):
             run |= {"failedAt": run["finishedAt"], "attempts": len(run["attempts"])}
-        emit(
-            [run], output, name="runId", table=failed_run_table(Clock(mode=time, now=client.now)), single=True
-        )
+        emit([run], output, name="runId", table=failed_run_table(run_clock(client, time)), single=True)
 
 
 @app.command("show", hidden=True)

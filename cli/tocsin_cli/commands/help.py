@@ -7,12 +7,13 @@ from typing import Annotated, Any
 
 import typer
 
+from tocsin_cli import manual
 from tocsin_cli.exits import table
-from tocsin_cli.failures import usage
+from tocsin_cli.failures import note, usage
 from tocsin_cli.options import command_group
-from tocsin_cli.packaged import packaged
 
 app = command_group()
+_FURTHER_PAGES = 4
 
 
 @app.command()
@@ -22,8 +23,8 @@ def topic(
         list[str] | None,
         typer.Argument(
             metavar="[TOPIC]...",
-            help="A command such as `job create`, a page such as `production`, an alert such as "
-            "`TocsinQueueOld`, or exit-codes.",
+            help="A command such as `job create`, a page such as `production`, a word such as `retries`, "
+            "an alert such as `TocsinQueueOld`, or exit-codes.",
         ),
     ] = None,
 ) -> None:
@@ -32,28 +33,25 @@ def topic(
     if name == "exit-codes":
         print(table())
         return
-    paths = sorted(packaged("docs").glob("*/*.md"), key=lambda path: path.stem)
-    pages = {path.stem: path for path in paths if path.parent.name != "internals"}
-    # Pages show their links as paths.
-    linked = (
-        path
-        for path in paths
-        if f"{path.parent.name}/{path.stem}" == name.removeprefix("../").removesuffix(".md")
-    )
-    if page := pages.get(name.removesuffix(".md")) or next(linked, None):
+    if page := manual.page(name):
         print(page.read_text(encoding="utf-8"), end="")
         return
     if help_text := _command_help(context.find_root(), words or []):
         print(help_text)
         return
+    pages = manual.pages()
     runbooks = pages["troubleshooting"].read_text(encoding="utf-8")
-    section = re.search(rf"^### {re.escape(name)}\n.*?(?=^##|\Z)", runbooks, re.MULTILINE | re.DOTALL)
-    if section is None:
+    if section := re.search(rf"^### {re.escape(name)}\n.*?(?=^##|\Z)", runbooks, re.MULTILINE | re.DOTALL):
+        print(section[0].rstrip())
+        return
+    if not (matches := manual.search(name)):
         raise usage(
             f"unknown topic {name!r}",
             f"use a command, exit-codes, the name of an alert, or one of: {', '.join(pages)}",
         )
-    print(section[0].rstrip())
+    print(matches[0].read_text(encoding="utf-8"), end="")
+    if others := [f"{path.parent.name}/{path.stem}" for path in matches[1 : 1 + _FURTHER_PAGES]]:
+        note(f"\nmore pages for `tocsin help`: {', '.join(others)}")
 
 
 def _command_help(context: Any, words: list[str]) -> str:

@@ -13,6 +13,7 @@ from tocsin_cli.client import Client, job_path, run_path
 from tocsin_cli.exits import ExitCode, exit_for_run
 from tocsin_cli.failures import Failure, note, usage
 from tocsin_cli.flags import task_patch
+from tocsin_cli.job_zones import run_clock
 from tocsin_cli.options import (
     DetailOutput,
     Format,
@@ -39,7 +40,6 @@ from tocsin_cli.terminal import warn_about_runs
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.details import print_details
 from tocsin_cli.views.emit import emit
-from tocsin_cli.views.jobs import zone_name
 from tocsin_cli.views.run_details import run_details
 from tocsin_cli.views.runs import GROUP_KEYS, last_traceback, progress, run_table, summary_table
 from tocsin_cli.views.tables import shown_run_id
@@ -82,14 +82,14 @@ def list_runs(
             "to",
         }:
             runs = list(client.items(f"{job_path(job)}/runs", limit, **run_filter))
-            show(runs, client, output, time, job=job)
+            show(runs, client, output, time)
             return
         if job:
             run_filter = {"from": _EPOCH} | _with_live_workflows(
                 replace(filters, job_option=job).parameters(client)
             )
         runs = list(client.items("/runs", limit, **run_filter))
-        emit(runs, output, name="runId", table=run_table(Clock(mode=time, now=client.now), None, named=True))
+        emit(runs, output, name="runId", table=run_table(run_clock(client, time), named=True))
         if client.more:
             note(f"showing {counted(limit, 'run')}; use --limit to see more")
 
@@ -185,14 +185,15 @@ def explain_run(
 ) -> None:
     """Explain what a run waits for, and what would let it continue."""
     with Client(server, team=team) as client:
-        why = client.get(f"{run_path(client.run_id(run))}/why")
+        path = run_path(client.run_id(run))
+        why, clock = client.get(f"{path}/why"), run_clock(client, time)
+        zone = clock.zone(client.get(path)) if any(cause["until"] for cause in why["causes"]) else None
     if output not in (Format.TABLE, Format.WIDE):
         emit([why], output, name="status", single=True)
         return
-    clock = Clock(mode=time, now=client.now)
     for cause in why["causes"]:
         verb = "Times out" if cause["code"] == "running" else "Continues"
-        until = f" {verb} {clock.show(cause['until'])}." if cause["until"] else ""
+        until = f" {verb} {clock.show(cause['until'], zone)}." if cause["until"] else ""
         print(f"{cause['detail']}{until}")
         for blocker in cause["blockedBy"]:
             print(f"  {shown_run_id(blocker['runId'])}  {blocker['jobName']}  {blocker['status']}")
@@ -378,8 +379,10 @@ def show_result(
         show([run], client, output, time, single=True)
         return ExitCode.OK
 
+    clock = run_clock(client, time)
+
     def report(state: dict[str, Any]) -> None:
-        note(progress(state, Clock(mode=time, now=client.now)))
+        note(progress(state, replace(clock, now=client.now)))
 
     final_run = follow(client, run["runId"], timeout=seconds, report=report)
     show([final_run], client, output, time, single=True)
@@ -392,17 +395,12 @@ def show(
     output: Format,
     time: TimeMode,
     *,
-    job: str | None = None,
     single: bool = False,
 ) -> None:
     """Print runs in the requested format."""
-    clock = Clock(mode=time, now=client.now)
-    zone = None
-    if runs and output in {Format.TABLE, Format.WIDE} and time in {TimeMode.RELATIVE, TimeMode.NOMINAL}:
-        zone = zone_name(_job(client, job or runs[0]["jobId"]) or {})
     if single:
         runs = [_decrypted(runs[0])]
-    emit(runs, output, name="runId", table=run_table(clock, zone), single=single)
+    emit(runs, output, name="runId", table=run_table(run_clock(client, time)), single=single)
     if single and output in {Format.TABLE, Format.WIDE}:
         print(last_traceback([*runs[0].get("attempts", ()), runs[0]]), end="")
 

@@ -15,6 +15,7 @@ from tocsin_cli import batch_actions, terminal
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.job_zones import run_clock
 from tocsin_cli.options import (
     DetailOutput,
     Format,
@@ -288,7 +289,7 @@ def get(
         description = _description(client, run["runId"])
         if output is None:
             link = client.link(f"runs/{run['runId']}")
-            print_details(workflow_details(run, description, Clock(mode=time, now=client.now), link))
+            print_details(workflow_details(run, description, run_clock(client, time), link))
         else:
             show([run | {"description": description}], client, output, time, single=True)
 

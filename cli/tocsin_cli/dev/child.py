@@ -1,4 +1,4 @@
-"""Child process of the dev server: `python -m tocsin_cli.dev.child api|beat|worker|commands`.
+"""Child process of the dev server: `python -m tocsin_cli.dev.child api|beat|worker|commands|celery`.
 
 Protocol: the child imports its modules while the databases start. It then reads the `TOCSIN_*` settings as a line of
 JSON from standard input, and starts the service. Standard input closes when the dev server exits, even after a
@@ -75,11 +75,22 @@ def _commands() -> Service:
     return _worker()
 
 
+def _celery() -> Service:
+    from celery.bin.celery import main as celery_main
+
+    def run(variables: dict[str, str]) -> int:
+        sys.argv = ["celery", "-A", variables["app"], "beat", "-S", variables["scheduler"], "-l", "INFO"]
+        return int(celery_main())
+
+    return run
+
+
 _SERVICES: dict[str, Callable[[], Service]] = {
     "api": _api,
     "beat": _beat,
     "worker": _worker,
     "commands": _commands,
+    "celery": _celery,
 }
 
 if __name__ == "__main__":

@@ -88,6 +88,7 @@ class Banner:
     port: int
     data: Path | None
     samples: tuple[str, ...]
+    celery_app: str = ""
 
     def text(self) -> str:
         """Return the banner as text."""
@@ -107,6 +108,8 @@ class Banner:
         ]
         if self.port != self.wanted_port:
             lines.append(f"  Port     {self.wanted_port} is in use, so the API uses {self.port}")
+        if self.celery_app:
+            lines.append(f"  Celery   beat of {self.celery_app}, which sends to the broker of that app")
         if self.samples:
             lines.append(f"  Jobs     {', '.join(self.samples)}")
         if self.port != 7420:
@@ -117,7 +120,7 @@ class Banner:
             else f"tocsin job create hello --url {self.target}/hello"
         )
         lines += [
-            f"Try   {job}      ·   tocsin job list",
+            "Try   tocsin job list" if self.celery_app else f"Try   {job}      ·   tocsin job list",
             "For development only: no authentication, loopback only.",
         ]
         return "\n".join(lines)

@@ -68,6 +68,8 @@ class Options:
     demo: bool = False
     commands: bool = False
     namespaces: tuple[str, ...] = ()  # of Kubernetes
+    celery_app: str = ""
+    scheduler: str = ""  # class for the app's beat
 
 
 class DevServer:
@@ -86,6 +88,7 @@ class DevServer:
             "beat",
             "worker",
             *["commands"] * options.commands,
+            *["celery"] * bool(options.celery_app),
         )
         self._files = ExitStack()
         self._signals = 0
@@ -170,6 +173,7 @@ class DevServer:
                 port=port,
                 data=options.data,
                 samples=samples,
+                celery_app=options.celery_app,
             )
         )
 
@@ -187,6 +191,8 @@ class DevServer:
             **self._files.enter_context(permissions(self._options.commands, self._options.namespaces)),
             "host": self._options.host,
             "port": str(port),
+            "app": self._options.celery_app,
+            "scheduler": self._options.scheduler,
         }
 
     def _wait_until(self, is_ready: Callable[[], bool], component: str) -> None:

@@ -24,7 +24,7 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
     zone = zone_name(job or {})
     step = run.get("step")
     fields = {
-        "Status": _status_text(run, clock),
+        "Status": _status_text(run, clock, zone),
         "Reason": reason_of(run) if run["status"] in ("failed", "cancelled", "skipped") else None,
         "Progress": None if run.get("progress") is None else f"{run['progress']}%",
         "Note": run.get("progressNote"),
@@ -57,12 +57,12 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
     return Details(title=title, fields=fields, sections=sections, commands=_commands(run), link=link)
 
 
-def _status_text(run: Item, clock: Clock) -> str:
+def _status_text(run: Item, clock: Clock, zone: str | None) -> str:
     status = status_of(run)
     if status == "blocked":
         return f"Blocked {reason_of(run)}" if run.get("upstreams") else "Blocked"
     if status == "retrying" and run.get("nextAttemptAt"):
-        return f"Retrying {clock.show(run['nextAttemptAt'])}"
+        return f"Retrying {clock.show(run['nextAttemptAt'], zone)}"
     return status.capitalize() + (", unresolved" if run.get("unresolved") else "")
 
 

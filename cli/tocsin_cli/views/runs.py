@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from tocsin.model.status import FINAL
@@ -29,12 +30,12 @@ GROUP_KEYS = {
 }
 
 
-def run_table(clock: Clock, zone: str | None, *, named: bool = False) -> Table:
-    """Return the table of runs; `zone` is the time zone of the job. `named` adds the job of each run."""
+def run_table(clock: Clock, zone: str | None = None, *, named: bool = False) -> Table:
+    """Return the table of runs; `zone` is that of their job, if it is known. `named` adds the job of each run."""
     columns: Columns = {"RUN": "runId", "JOB": "jobName"} if named else {"RUN": "runId"}
     columns |= {
         "STATUS": status_of,
-        "SCHEDULED": lambda run: clock.show(scheduled_time(run), zone),
+        "SCHEDULED": lambda run: clock.show(scheduled_time(run), zone or clock.zone(run)),
         "LATE": lambda run: _span(run.get("latenessSec")),
         "DURATION": lambda run: _span(run.get("durationSec")),
         "ATTEMPT": "attempt",
@@ -102,16 +103,16 @@ def _delay(run: Item) -> str | None:
 
 def progress(run: Item, clock: Clock) -> str:
     """Return a line about the current state of a watched run."""
-    line = status_of(run)
+    line, next_time = status_of(run), partial(clock.column("nextAttemptAt"), run)
     if run.get("reason") == "polling":
-        line = f"waiting for the target; next poll {clock.show(run.get('nextAttemptAt'))}"
+        line = f"waiting for the target; next poll {next_time()}"
     elif run.get("reason") in {"sleeping", "paused"}:
         line = "paused" if run["reason"] == "paused" else "running"
-        line += f"; next timer {clock.show(run['nextAttemptAt'])}" if run.get("nextAttemptAt") else ""
+        line += f"; next timer {next_time()}" if run.get("nextAttemptAt") else ""
     elif run["status"] == "scheduled" and run.get("attempt") and not awaits_repetition(run):
         line = f"attempt {run['attempt']} failed: {last_failure(run)}"
         if run.get("nextAttemptAt"):
-            line += f"; retry {clock.show(run['nextAttemptAt'])}"
+            line += f"; retry {next_time()}"
     elif run["status"] in {"running", "queued"}:
         line += f", attempt {run.get('attempt', '-')}"
         details = [f"{run['progress']}%"] if run.get("progress") is not None else []
@@ -147,7 +148,8 @@ def failed_run_table(clock: Clock) -> Table:
     """Return the table of unresolved failures."""
     columns: Columns = {
         "RUN": "runId", "JOB": "jobName", "FAILED": clock.column("failedAt"), "ATTEMPTS": "attempts",
-        "REASON": reason_of, "SCHEDULED": lambda run: clock.show(scheduled_time(run)), "OWNER": "owner",
+        "REASON": reason_of, "SCHEDULED": lambda run: clock.show(scheduled_time(run), clock.zone(run)),
+        "OWNER": "owner",
     }  # fmt: skip
     return table_of(columns, wide=("OWNER",))
 
@@ -191,13 +193,20 @@ def _details(event: Item, names: dict[Any, Any], wide: bool) -> str:
     number = f"#{data['seq']} " if "seq" in data else ""
     value = next((data[key] for key in ("error", "result", "fireAt", "reason", "value") if key in data), None)
     if value is None and (data.get("args") or data.get("kwargs")):
-        value = [*data.get("args", ()), *([data["kwargs"]] if data.get("kwargs") else ())]
+        value = _call_text(data.get("args") or (), data.get("kwargs") or {})
     if data.get("recordArgs") is False:
         value = "(arguments not recorded)"
     text = "" if value is None else value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     if len(text) > _MAX_VALUE_LENGTH and not (wide or "error" in data):
         text = f"{text[:_MAX_VALUE_LENGTH]}…"
     return f"{number}{name} {text}".strip() or "-"
+
+
+def _call_text(args: Sequence[Any], kwargs: Item) -> str:
+    from tocsin.workflows.values.data import display_json
+
+    named = ", ".join(f"{display_json(name)}: {display_json(value)}" for name, value in kwargs.items())
+    return "[" + ", ".join([*map(display_json, args), *([f"{{{named}}}"] if kwargs else ())]) + "]"
 
 
 def summary_table(clock: Clock, zone: str | None, fields: Sequence[str], *, complete: bool) -> Table:

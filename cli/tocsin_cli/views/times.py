@@ -76,10 +76,16 @@ class Clock:
 
     mode: TimeMode
     now: datetime
+    zone_of_job: Callable[[str], str | None] = lambda _: None  # by the job's ID
 
     def column(self, key: str, zone: str | None = None) -> Callable[[Mapping[str, Any]], str]:
         """Return the column of a table that shows the time under a key of each item."""
-        return lambda item: self.show(item.get(key), zone)
+        return lambda item: self.show(item.get(key), zone or self.zone(item))
+
+    def zone(self, run: Mapping[str, Any]) -> str | None:
+        """Return the time zone of a run's job, if this format needs it."""
+        is_needed = self.mode in (TimeMode.RELATIVE, TimeMode.NOMINAL) and run.get("jobId")
+        return self.zone_of_job(run["jobId"]) if is_needed else None
 
     def show(self, text: str | None, zone: str | None = None) -> str:
         """Format a time of the API, `-` for None; `zone` is the time zone of the job."""

@@ -39,16 +39,17 @@ def _reason(item: Item) -> str | None:
 def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Details:
     """Return the detail view of a run and its description, whose values are decrypted."""
     name, pending = workflow["workflowId"], workflow["pending"]
+    zone = clock.zone(run)
     end = parse_instant(run["finishedAt"]) if run["finishedAt"] else clock.now
     fields = {
         "Status": status_of(run, workflow),
         "Function": workflow["workflow"],
         "Release": workflow.get("release"),
         "Waits for": workflow["waitsFor"],
-        "Wakes": clock.show(workflow["wakesAt"]),
+        "Wakes": clock.show(workflow["wakesAt"], zone),
         "Problem": workflow["problem"],
         "Error": None if workflow["problem"] or workflow["paused"] else run["error"],
-        "Started": clock.show(run["startedAt"]),
+        "Started": clock.show(run["startedAt"], zone),
         "Duration": run["startedAt"]
         and span(max((end - parse_instant(run["startedAt"])).total_seconds(), 0)),
         "Run": run["runId"],
@@ -60,15 +61,15 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
     }
     pending_columns: Columns = {
         "NAME": "name", "STATUS": lambda item: status_of(item, {}) if item["kind"] == "workflow" else item["status"],
-        "ATTEMPT": lambda item: item["failures"] + 1, "NEXT": clock.column("nextAttemptAt"), "RUN": "runId",
+        "ATTEMPT": lambda item: item["failures"] + 1, "NEXT": clock.column("nextAttemptAt", zone), "RUN": "runId",
         "ERROR": "error",
     }  # fmt: skip
     heartbeat_columns: Columns = {
-        "NAME": "name", "TIME": clock.column("heartbeatAt"),
+        "NAME": "name", "TIME": clock.column("heartbeatAt", zone),
         "DETAILS": lambda item: json.dumps(item["heartbeatDetails"], ensure_ascii=False)[:200],
     }  # fmt: skip
     message_columns: Columns = {
-        "KIND": "kind", "NAME": "name", "STATE": "state", "TIME": clock.column("at"), "ERROR": "error",
+        "KIND": "kind", "NAME": "name", "STATE": "state", "TIME": clock.column("at", zone), "ERROR": "error",
     }  # fmt: skip
     stacks = [
         "\n".join(f"{frame['place']}\n  {frame['source']}".rstrip() for frame in stack)

@@ -10,8 +10,10 @@ from typing import Any
 from uuid import UUID
 
 from tocsin.ids import format_job_id, run_id
+from tocsin.model.cause import EXCEPTION_CLASS
 from tocsin.model.escapes import without_escapes
 from tocsin.model.secret_reference import fill_secrets
+from tocsin.model.status import Reason
 from tocsin.model.tasks.notice_task import NAMES
 from tocsin.model.template import fill, map_texts
 
@@ -79,7 +81,8 @@ def message(notice: Notice, console: str = "") -> dict[str, Any]:
         page = f"runs/{run_id(notice.job_id, notice.scheduled_at)}"
     url = console and console + page
     scheduled = f", scheduled for {scheduled_at:%Y-%m-%d %H:%M:%S} UTC" if scheduled_at else ""
-    lines = [title, f"{notice.names[0]}{scheduled}{error and ': '}{error}"]
+    before_error = ". The last error was: " if notice.action == "close" else ": "
+    lines = [title, f"{notice.names[0]}{scheduled}{error and before_error}{error}"]
     if len(notice.close_reasons) > 1:
         reasons = (f"{_close_text(reason)} ({jobs:,})" for reason, jobs in notice.close_reasons.items())
         lines.append(f"Reasons: {', '.join(reasons)}")
@@ -108,7 +111,16 @@ def _title(notice: Notice) -> str:
     else:
         (reason,) = notice.close_reasons
         state = "Recovered" if reason == "recovered" else f"Closed, {_close_text(reason)}"
-    return f"{state}: {subject}" + ("" if notice.kind == "output" else f" ({notice.cause})")
+    return f"{state}: {subject}" + ("" if notice.kind == "output" else f" ({_cause_text(notice, subject)})")
+
+
+def _cause_text(notice: Notice, subject: str) -> str:
+    """Return the cause; for an exception its class, and its place unless that is the subject."""
+    reason, _, place = notice.cause.partition(" ")
+    exception = re.match(EXCEPTION_CLASS, notice.error or "")
+    if reason not in (Reason.RAISED, Reason.PERMANENT) or exception is None:
+        return notice.cause
+    return f"raised {exception[1]}" + ("" if place in (subject, "") else f" in {place}")
 
 
 def _close_text(reason: str) -> str:

@@ -267,6 +267,19 @@ def test_member_that_left_can_probe_and_rejoin(harness: Harness) -> None:
     assert first.held() == ALL
 
 
+def test_slow_first_connection_to_the_broker_is_not_reported(harness: Harness, caplog) -> None:
+    member, withdrawal = harness.member(), Withdrawal(0.0)
+
+    def warnings_until(end: int, start: int = 0) -> list[str]:
+        for now in range(start, end):
+            if withdrawal.takes_part(member, False, float(now)):
+                member.tick()
+        return [message.partition(":")[0] for message in caplog.messages if message.startswith("beat_")]
+
+    assert (warnings_until(9), withdrawal.outside) == ([], False)
+    assert warnings_until(30, 9) == ["beat_fires_without_broker"]
+
+
 @pytest.mark.slow
 def test_member_without_a_broker_leaves_and_the_last_one_stays(harness: Harness) -> None:
     members = [harness.member() for _ in range(3)]

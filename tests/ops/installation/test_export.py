@@ -86,6 +86,19 @@ def test_unwritable_directory_is_named(tocsin: Tocsin, tmp_path: Path) -> None:
     assert (code, f"cannot write {tmp_path}/file" in errors) == (2, True), errors
 
 
+@pytest.mark.parametrize(
+    ("words", "title"),
+    [
+        ("retries", "Retries and failures"), ("retry", "Retries and failures"), ("backoff", "Retries and failures"),
+        ("missed", "Missed times"), ("concurrency", "Concurrency and quotas"), ("slack", "Notifications"),
+        ("signals", "Messages"), ("install", "Installation"),
+    ],
+)  # fmt: skip
+def test_ordinary_word_finds_its_page(tocsin: Tocsin, words: str, title: str) -> None:
+    code, page, _ = tocsin("help", *words.split())
+    assert (code, title.lower() in page.partition("\n")[0].lower()) == (0, True), page[:100]
+
+
 def test_messages_name_topics_that_exist(tocsin: Tocsin) -> None:
     sources = [path for folder in ("platform", "api", "cli") for path in (ROOT / folder).rglob("*.py")]
     topics = {topic for path in sources for topic in re.findall(r"`tocsin help ([a-z-]+)`", path.read_text())}

@@ -1,0 +1,50 @@
+"""Pages of the packaged manual, by name and by the words in them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from tocsin_cli.packaged import packaged
+
+_FOLDERS = ("start", "guides", "operation", "reference")  # in the order of preference
+_ENDING = re.compile(r"(?<=\w{3})(?:ies|ied|ing|es|ed|e|y|(?<!s)s)$")
+
+
+def pages() -> dict[str, Path]:
+    """Return the pages for users by name; of two with the same name, the guide."""
+    paths = (path for folder in reversed(_FOLDERS) for path in (packaged("docs") / folder).glob("*.md"))
+    return dict(sorted({path.stem: path for path in paths}.items()))
+
+
+def page(name: str) -> Path | None:
+    """Return the page with this name, or with this path as in a link."""
+    name = name.removeprefix("../").removesuffix(".md")
+    paths = packaged("docs").glob("*/*.md")
+    return pages().get(name) or next(
+        (path for path in paths if f"{path.parent.name}/{path.stem}" == name), None
+    )
+
+
+def search(text: str) -> list[Path]:
+    """Return the pages that contain all words of a text, the best first."""
+    words = _stems(text)
+    paths = [path for folder in _FOLDERS for path in sorted((packaged("docs") / folder).glob("*.md"))]
+    ranks = {path: rank for path in paths if words and (rank := _rank(path, words))}
+    return sorted(ranks, key=ranks.__getitem__, reverse=True)
+
+
+def _rank(path: Path, words: list[str]) -> tuple[bool, bool, bool, float] | None:
+    """Return whether the title or a heading has the words, whether the page teaches, and the share of the words."""
+    text = path.read_text(encoding="utf-8")
+    stems = _stems(text)
+    if not (count := min(map(stems.count, words))):
+        return None
+    headings = re.findall(r"(?m)^#+ (.*)", re.sub(r"(?ms)^```.*?^```", "", text))
+    matches = [set(words) <= set(_stems(heading)) for heading in headings]
+    teaches = path.parent.name != "reference"
+    return matches[0], any(matches) and teaches, any(matches), count / len(stems)
+
+
+def _stems(text: str) -> list[str]:
+    return [_ENDING.sub("", word) for word in re.findall(r"[a-z0-9]+", text.lower())]
