@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.cli.dev.dev_process import Dev
+from tests.support.manual import blocks
 from tests.support.paths import ROOT
 from tests.support.services import CURL, search_path
 
@@ -55,20 +56,21 @@ def shape(value: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_first_steps(dev: Dev, tmp_path: Path) -> None:
-    blocks = BLOCK.findall((DOCS / "start/first-steps.md").read_text())
-    assert len(blocks) >= 6
-    done = execute("".join(blocks), dev, tmp_path)
+def test_first_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    page = DOCS / "start/first-steps.md"
+    (module,) = blocks(page, "python")
+    (tmp_path / "reports.py").write_text(module)
+    monkeypatch.setenv("TOCSIN_FUNCTIONS", "reports")
+    with Dev(tmp_path) as dev:
+        printed = execute("exec 2>&1\n" + "".join(blocks(page, "sh")), dev, tmp_path).stdout
+        assert dev.process.text("stderr") == "", "the first steps cause a warning"
+    shown = "".join(blocks(page, "text"))
     for expected in (
-        "first moment after the gap 02:00-03:00",
-        "differences: exit code 1",
-        "the run failed: exit code 1",
-        "paused (vendor is down)",
-    ):
-        assert expected in done.stdout
-    assert "0 to create, 0 to update, 1 unchanged" in done.stderr
-    assert "attempt 2 failed: http 503" in done.stderr
-    assert "failed: -" not in done.stderr, "an attempt that succeeded is reported as failed"
+        "succeeded in ", "attempt 1 failed: http 503; retry", "attempt 2 failed: http 503; retry", "failed: http 404\n",
+        "\nexit code 1\n", "+ morning\n    next: ", "07:30:00 UTC, ", "\nthe report is ready\n",
+    ):  # fmt: skip
+        assert (expected in shown, expected in printed) == (True, True), expected
+    assert "failed: -" not in printed, "an attempt that succeeded is reported as failed"
 
 
 def test_api_examples_return_the_documented_output(

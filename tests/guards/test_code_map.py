@@ -1,4 +1,4 @@
-"""The map in CONTRIBUTING.md names every folder and large module of the packages, and the tests that they have."""
+"""The code map names every folder and large module of the packages, and the tests that they have."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 from tests.guards.sources import PACKAGES
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "CONTRIBUTING.md"
+PAGE = ROOT / "docs/internals/code-map.md"
 LARGE_MODULE_LINES = 200
 _CODE = re.compile(r"`([^`]+)`")
 
@@ -25,7 +25,7 @@ class Row(NamedTuple):
 
 def rows(page: str) -> Iterator[Row]:
     """Yield the rows of the map; their folders are relative to the one in the heading."""
-    for section in page.partition("## Map")[2].partition("\n## ")[0].split("\n### ")[1:]:
+    for section in page.split("\n## ")[1:]:
         heading, *lines = section.splitlines()
         for line in (line for line in lines if line.startswith("| ") and "`" in line):
             folders, modules, tests = line.split("|")[2:5]
@@ -75,5 +75,5 @@ def test_every_folder_and_large_module_is_on_the_map() -> None:
 
 def test_guard_detects_wrong_names_and_marks() -> None:
     row = "| x | `dev`, `gone` | **`server`**, **`ports`**, `console`, `lost` | `functions`, `e2e/absent` |"
-    (parsed,) = rows(f"## Map\n### CLI: `cli/tocsin_cli`\n{row}\n## Next\n")
+    (parsed,) = rows(f"## CLI: `cli/tocsin_cli`\n{row}\n## Next\n")
     assert list(mistakes(parsed)) == ["gone", "ports", "console", "lost", "e2e/absent"]
