@@ -75,5 +75,5 @@ def test_every_folder_and_large_module_is_on_the_map() -> None:
 
 def test_guard_detects_wrong_names_and_marks() -> None:
     row = "| x | `dev`, `gone` | **`server`**, **`ports`**, `console`, `lost` | `functions`, `e2e/absent` |"
-    (parsed,) = rows(f"## CLI: `cli/tocsin_cli`\n{row}\n## Next\n")
+    (parsed,) = rows(f"# Code map\n\n## CLI: `cli/tocsin_cli`\n{row}\n")
     assert list(mistakes(parsed)) == ["gone", "ports", "console", "lost", "e2e/absent"]

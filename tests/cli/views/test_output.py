@@ -57,7 +57,7 @@ def test_json_has_the_keys_of_the_api(jobs: ApiStub, cli: Cli) -> None:
 
 @pytest.mark.parametrize("form", ["table", "wide", "name"])
 def test_runs(form: str, api: ApiStub, cli: Cli, golden: Golden) -> None:
-    api.answer("GET", JOB, 200, job())
+    api.answer("GET", f"/jobs/{job()['jobId']}", 200, job())
     api.answer("GET", f"{JOB}/runs", 200, {"items": RUNS, "nextCursor": None})
     golden(f"runs-{form}", cli("run", "list", "nightly-close", "-o", form, api=api).out)
 
