@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import re
+import runpy
 from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any
 
+import pytest
 import yaml
 
+from tests.support.manual import blocks
 from tests.support.paths import ROOT
-from tocsin import schedules
+from tocsin import PermanentError, schedules
 from tocsin.model.job import JobDocument, RetryPolicy
 from tocsin.model.policy import backoff, decide_catch_up
 
@@ -16,8 +21,8 @@ DOCS = ROOT / "docs"
 
 
 def test_timeline_of_retries_is_true() -> None:
-    section = (DOCS / "guides/jobs.md").read_text().partition("## Retries")[2].partition("\n## ")[0]
-    policy_match = re.search(r"The job has `retryPolicy: (\{.*?\})`", section)
+    section = (DOCS / "guides/retries.md").read_text().partition("## Retries")[2].partition("\n## ")[0]
+    policy_match = re.search(r"^retryPolicy: (\{.*\})$", section, re.MULTILINE)
     assert policy_match
     policy = RetryPolicy.model_validate(yaml.safe_load(policy_match[1]))
     rows = re.findall(r"^\| (\d) \| ([\d:]+) \| ([\d:]+) \| (\d+) s \|$", section, re.MULTILINE)
@@ -30,7 +35,7 @@ def test_timeline_of_retries_is_true() -> None:
 
 
 def test_example_of_missed_times_is_true() -> None:
-    section = (DOCS / "guides/jobs.md").read_text().partition("## Missed times")[2].partition("\n## ")[0]
+    section = (DOCS / "guides/missed-times.md").read_text().partition("## Example")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| `(.+?)` \| ([\d:, ]*)\| ([\d:, ]*)\|$", section, re.MULTILINE)
     assert len(rows) == 4
     hourly = schedules.parse("0 * * * *")
@@ -52,3 +57,27 @@ def test_example_of_missed_times_is_true() -> None:
             due = decision.next
         assert [f"{at:%H:%M}" for at in fired] == re.findall(r"[\d:]+", runs), policy
         assert [f"{at:%H:%M}" for at in dropped] == re.findall(r"[\d:]+", gap), policy
+
+
+def load_examples(page: str, directory: Path) -> list[dict[str, Any]]:
+    """Execute each Python block of a guide as a module, and return the modules' globals."""
+    modules = []
+    for number, code in enumerate(blocks(DOCS / "guides" / page, "python")):
+        path = directory / f"{page.removesuffix('.md')}_example_{number}.py"
+        path.write_text(code)
+        modules.append(runpy.run_path(str(path), run_name=path.stem))
+    return modules
+
+
+def test_examples_of_functions_behave_as_described(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first, several, failing = load_examples("functions.md", tmp_path)
+    first["report"]("eu")
+    output = capsys.readouterr().out
+    assert f"$ tocsin run logs RUN\n{output}```" in (DOCS / "guides/functions.md").read_text()
+    several["report"]("us")
+    assert capsys.readouterr().out == "reporting us\n"
+    assert failing["count_orders"]("eu") == {"orders": 12}
+    with pytest.raises(PermanentError):
+        failing["count_orders"]("mars")
