@@ -1,4 +1,4 @@
-"""The releases of the section "Versioning" continue each other's workflows as the manual says."""
+"""The releases of the section "Patches" continue each other's workflows as the manual says."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.history.events import INPUTS
 from tocsin.workflows.testing import replay, run
 
-SECTION = (ROOT / "docs/guides/versioning.md").read_text().partition("## Patches")[2].partition("\n## ")[0]
+SECTION = (ROOT / "docs/guides/releases.md").read_text().partition("\n## Patches")[2].partition("\n## ")[0]
 # The releases that continue a workflow which this one has taken beyond the patch.
 CONTINUED_BY = {0: {0, 1}, 1: {1, 2}, 2: {1, 2, 3}, 3: {2, 3}}
 
