@@ -88,7 +88,7 @@ def test_tutorial_starts_its_workflow_from_python(
 
 
 def test_agent_continues_a_long_conversation() -> None:
-    scope: dict[str, Any] = {"__name__": "guide"}
+    scope: dict[str, Any] = {"__name__": "long_conversation"}
     exec(examples("agents")[0] + examples("agents")[-1], scope)
 
     def search_sixty_times(messages: list[str]) -> str:
