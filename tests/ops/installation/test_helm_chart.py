@@ -273,7 +273,8 @@ def test_chart_agrees_with_the_program() -> None:
 
 def test_values_of_the_manual_are_valid(tmp_path: Path) -> None:
     options = []
-    for number, text in enumerate(blocks(ROOT / "docs/operation/kubernetes.md", "yml")):
+    pages = (ROOT / "docs/operation/kubernetes.md", ROOT / "docs/reference/processes.md")
+    for number, text in enumerate(text for page in pages for text in blocks(page, "yml")):
         (tmp_path / f"{number}.yaml").write_text(text)
         options.append(f"--values={tmp_path}/{number}.yaml")
     assert len(options) > 3
