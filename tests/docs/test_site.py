@@ -24,13 +24,13 @@ from tests.support.patience import PATIENCE
 QUESTIONS = {
     "replace celery beat": "guides/celery",
     "django-celery-beat admin": "guides/django",
-    "retries backoff": "guides/jobs",
+    "retries backoff": "guides/retries",
     "time zone clock changes": "reference/schedules",
     "import crontab": "start/moving-in",
     "job did not run": "operation/troubleshooting",
     "slack notification": "guides/notifications",
     "run after another job": "guides/dependencies",
-    "workflow versioning": "guides/versioning",
+    "workflow versioning": "guides/releases",
     "pgbouncer": "operation/scaling",
 }
 

@@ -133,6 +133,9 @@ def test_tutorial_of_workflows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("TOCSIN_WORKFLOWS", "approvals")
     with Dev(tmp_path) as dev:
         done = execute("".join(re.findall(r"^\$ (tocsin workflow .*\n)", text, re.MULTILINE)), dev, tmp_path)
+        dev.process.wait_for_line("to Ada")
+        assert dev.process.text("stderr").strip() == blocks(DOCS / "guides/workflows.md", "text")[0].strip()
+    assert 'decide ["Ada", true]' in done.stdout
     assert '["Ada", "Please approve invoice-7 (1250.00 EUR)"]' in done.stdout
     assert '"open"' in done.stdout
     assert '"approved by Ada"' in done.stdout

@@ -23,7 +23,9 @@ from tocsin.embedded import EmbeddedPostgres
 
 pytestmark = pytest.mark.integration
 
-_PAGE = "".join((ROOT / "docs/operation" / name).read_text() for name in ("cluster.md", "servers.md"))
+_PAGE = "".join(
+    (ROOT / "docs/operation" / name).read_text() for name in ("several-machines.md", "servers.md")
+)
 # The roles are renamed, because the tests' superuser is called tocsin.
 _GROUPS, _USERS = (
     re.sub(r"--.*|\btocsin", lambda match: "own" if match[0] == "tocsin" else "", statements)

@@ -1,7 +1,8 @@
 """Output of the dev server: the banner, and the warnings and errors of its children.
 
 A child's line is printed if its level is at least WARNING, or with `--verbose`. Lines without a level, such as those
-of a traceback, have the level of the previous line. With `--log-format json` every line is a JSON object.
+of a traceback, have the level of the previous line, but those of the worker are always printed: they include what
+activities print. With `--log-format json` every line is a JSON object.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ class Console:
     def forward(self, name: str, line: str) -> None:
         """Print a child's line if it is important enough."""
         level = self._level(name, line)
-        if line and (self.verbose or level in _LOUD):
+        is_printed_by_user = name == "worker" and not _LEVEL.search(line[:80])
+        if line and (self.verbose or level in _LOUD or is_printed_by_user):
             self.line(name, level, line)
 
     def line(self, name: str, level: str, text: str) -> None:

@@ -7,7 +7,7 @@ Pure data; `topology.py` declares it. A queue belongs to a tier and a pool of wo
 with a kind for runs that not every worker can execute (containers, workflows, activities), without the pool for the
 pool `default`, and without a slot unless a tier is spread over several queues. A run's slot is its partition modulo
 the spread. Workers always consume the queue without a slot as well, so that nodes may have an older or a newer
-spread; docs/operation/servers.md describes the order in which to change it.
+spread; docs/reference/server-requirements.md describes the order in which to change it.
 
 The workflows and activities of a release have a pool of their own, `<pool>@<release>`. So have the tasks of a
 Celery app, with `celery:<name>` in place of the release.

@@ -397,7 +397,7 @@ class Settings(
         1,
         ge=1,
         le=MAX_SPREAD,
-        description="Number of queues for each tier of a pool; docs/operation/servers.md describes the order "
+        description="Number of queues for each tier of a pool; docs/reference/server-requirements.md has the order "
         "in which to change it.",
     )
     pools: str = Field(
@@ -560,7 +560,7 @@ class Settings(
         "address",
         description="Use of `HTTPS_PROXY` and `HTTP_PROXY` for HTTP tasks and notifications. `address`: the proxy "
         "receives an address that the worker has checked. `name`: the proxy resolves names, and must refuse private "
-        "addresses itself. `off`: no proxy. See docs/guides/http-jobs.md.",
+        "addresses itself. `off`: no proxy. See docs/reference/http-tasks.md.",
     )
     http_per_host: int = Field(
         0,

@@ -56,6 +56,7 @@ LINES = [
     ("worker", "ValueError: 1", True),
     ("beat", "  indented after information", False),
     ("worker", "INFO worker: again", False),
+    ("worker", "a line that an activity has printed", True),
     ("api", "Traceback (most recent call last):", True),
 ]
 

@@ -30,7 +30,7 @@ from tocsin.model.template import (
 _TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,200}")  # RFC 9110, 5.6.2
 _STATUS = re.compile(r"[1-5]xx|[1-5]\d\d")
 _TEMPLATE_FIELDS = ("url", "headers", "body", "json", "poll")
-# Set by the runner, like all `Tocsin-*` headers; a job cannot override them (docs/guides/http-jobs.md).
+# Set by the runner, like all `Tocsin-*` headers; a job cannot override them (docs/reference/http-tasks.md).
 RESERVED_HEADERS = frozenset({"host", "content-length", "transfer-encoding", "connection", "idempotency-key"})
 
 

@@ -4,7 +4,7 @@ The sender reads each value back as its receiver will, and compares. It stores p
 with its type, otherwise the tagged form of `round_trip`, and refuses a value for which neither does. Chapters without
 `Rules.checks_round_trip` write plain JSON with the checks of their time, because a replay compares it.
 
-The table of types in docs/guides/workflow-rules.md is final, so the forms no longer change. A value that does not
+The table of types in docs/reference/workflow-values.md is final, so the forms no longer change. A value that does not
 arrive whole is refused instead. A further check applies with `Rules.records_refusals`, unless `is_accepted`.
 
 A value is encoded once, when it is received. Code always gets a new copy, so changes to the copy do not affect
