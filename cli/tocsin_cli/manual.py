@@ -8,7 +8,7 @@ from pathlib import Path
 from tocsin_cli.packaged import packaged
 
 _FOLDERS = ("start", "guides", "operation", "reference")  # in the order of preference
-_ENDING = re.compile(r"(?<=\w{3})(?:ies|ied|ing|es|ed|e|y|(?<!s)s)$")
+_ENDING = re.compile(r"(?<=\w{3})(?:ation|ies|ied|ing|es|ed|e|y|(?<!s)s)$")
 
 
 def pages() -> dict[str, Path]:

@@ -67,7 +67,7 @@ def test_first_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = "".join(blocks(page, "text"))
     for expected in (
         "succeeded in ", "attempt 1 failed: http 503; retry", "attempt 2 failed: http 503; retry", "failed: http 404\n",
-        "\nexit code 1\n", "+ morning\n    next: ", "07:30:00 UTC, ", "\nthe report is ready\n",
+        "\nexit code 1\n", "+ morning\n    next: ", "07:30:00 UTC, ", "\nreport written\n",
     ):  # fmt: skip
         assert (expected in shown, expected in printed) == (True, True), expected
     assert "failed: -" not in printed, "an attempt that succeeded is reported as failed"

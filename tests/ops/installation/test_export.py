@@ -91,7 +91,7 @@ def test_unwritable_directory_is_named(tocsin: Tocsin, tmp_path: Path) -> None:
     [
         ("retries", "Retries and failures"), ("retry", "Retries and failures"), ("backoff", "Retries and failures"),
         ("missed", "Missed times"), ("concurrency", "Concurrency and quotas"), ("slack", "Notifications"),
-        ("signals", "Messages"), ("install", "Installation"),
+        ("signals", "Signals"), ("install", "Installation"),
     ],
 )  # fmt: skip
 def test_ordinary_word_finds_its_page(tocsin: Tocsin, words: str, title: str) -> None:
