@@ -103,7 +103,7 @@ KINDS = {
         {"json": Field("json", _json_body)},
     ),
 }  # fmt: skip
-SELECTOR_FIX = "add a task option such as --url URL, --celery TASK, --function NAME or --workflow FUNCTION"
+SELECTOR_FIX = "add --url URL, --celery TASK, --function NAME, --workflow FUNCTION or another task option"
 
 
 def _flag(name: str, metavar: str, description: str, section: str = "Task options") -> Any:

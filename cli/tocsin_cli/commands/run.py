@@ -145,9 +145,7 @@ def show_summary(
 ) -> None:
     """Print the runs that match a query, grouped by `fields`."""
     page = client.get("/runs/summary", by=fields, **query)
-    table = summary_table(
-        Clock(mode=time, now=client.now), query.get("zone"), fields, complete=page["complete"]
-    )
+    table = summary_table(run_clock(client, time), query.get("zone"), fields, complete=page["complete"])
     name = "jobName" if "job" in fields else "cause" if "cause" in fields else "newestRunId"
     emit(page["items"], output, name=name, table=table)
     if not page["complete"]:
@@ -401,7 +399,7 @@ def show(
     if single:
         runs = [_decrypted(runs[0])]
     emit(runs, output, name="runId", table=run_table(run_clock(client, time)), single=single)
-    if single and output in {Format.TABLE, Format.WIDE}:
+    if single and output in {Format.TABLE, Format.WIDE} and runs[0]["status"] != "succeeded":
         print(last_traceback([*runs[0].get("attempts", ()), runs[0]]), end="")
 
 

@@ -45,12 +45,13 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
     columns: Columns = {
         "#": "attempt", "STARTED": clock.column("startedAt", zone), "DURATION": _duration, "RESULT": reason_of,
     }  # fmt: skip
+    traceback_heading = "Traceback of an earlier attempt" if run["status"] == "succeeded" else "Traceback"
     task = run.get("task") or (job or {}).get("task")
     sections = {
         "Waiting": "\n".join(line for cause in causes for line in (cause["detail"], cause["fix"]) if line),
         "Task" if run.get("task") else "Current task of the job": task and task_text(task),
         attempts_heading: table_of(columns)(attempts[-_MAX_ATTEMPTS:], False),
-        "Traceback": last_traceback([*attempts, run]).strip("\n"),
+        traceback_heading: last_traceback([*attempts, run]).strip("\n"),
         "Output": run.get("output") and _output_text(run["output"]),
     }
     title = f"Run of {step['name']} in {run['jobName']}" if step else f"Run of {run['jobName']}"

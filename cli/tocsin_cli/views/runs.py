@@ -213,7 +213,9 @@ def summary_table(clock: Clock, zone: str | None, fields: Sequence[str], *, comp
     """Return the table of runs grouped by `fields`; incomplete counts end with `+`."""
     suffix = "" if complete else "+"
     columns: Columns = {
-        field.upper(): clock.column("hour", zone) if field == "hour" else GROUP_KEYS[field]
+        field.upper(): (lambda group: clock.show(group["hour"], zone))
+        if field == "hour"
+        else GROUP_KEYS[field]
         for field in fields
     }
     columns |= {

@@ -15,6 +15,7 @@ from importlib import resources
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from tocsin.ids import format_job_id, parse_run_id
 from tocsin.model.duration import UNITS, span
 from tocsin_cli.options import TimeMode
 
@@ -84,8 +85,13 @@ class Clock:
 
     def zone(self, run: Mapping[str, Any]) -> str | None:
         """Return the time zone of a run's job, if this format needs it."""
-        is_needed = self.mode in (TimeMode.RELATIVE, TimeMode.NOMINAL) and run.get("jobId")
-        return self.zone_of_job(run["jobId"]) if is_needed else None
+        newest = parse_run_id(run.get("newestRunId") or "")  # of a group of runs
+        job_id = run.get("jobId") or (newest and format_job_id(newest.job_id))
+        return (
+            self.zone_of_job(job_id)
+            if job_id and self.mode in (TimeMode.RELATIVE, TimeMode.NOMINAL)
+            else None
+        )
 
     def show(self, text: str | None, zone: str | None = None) -> str:
         """Format a time of the API, `-` for None; `zone` is the time zone of the job."""

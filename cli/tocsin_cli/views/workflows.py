@@ -97,7 +97,10 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
             f"{reset} --event {event}  # repeats {origin['name']} (one attempt) and all work after that event"
         ]
     else:
-        commands = [f"{reset}  # continue from the failure"]
+        commands = [
+            f"{reset}  # continue from the failure",
+            f"tocsin run retry {run['runId']}  # or start over, if the workflow has undone its work",
+        ]
     return Details(title=f"Workflow {name}", fields=fields, sections=sections, commands=commands, link=link)
 
 

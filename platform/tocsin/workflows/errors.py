@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import os
+import re
 import sys
 import traceback
 from collections.abc import Callable, Collection
@@ -64,6 +65,8 @@ class DeterminismError(TocsinError):
     def __init__(
         self, place: int, recorded: str, now: str, *, began_with: str = "", raised: str = ""
     ) -> None:
+        # As `tocsin workflow history` names these events.
+        recorded, now = (re.sub(r"^([a-z]+)_wanted", r"\1 scheduled", event) for event in (recorded, now))
         outcome = f"raises {raised.rstrip('.')}" if raised else f"requests {now!r}"
         fix = (
             "It fits up to this failure: `tocsin workflow reset` continues from there."

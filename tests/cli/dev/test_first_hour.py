@@ -45,6 +45,10 @@ def test_every_command_shows_a_run_in_the_zone_of_its_job(dev: Dev) -> None:
     for command in ("run list", "run list tokyo", "run list --reason http_status", "failure list"):
         (row,) = (line for line in dev.cli(*command.split()).out.splitlines() if run_id in line)
         assert set(re.findall(r"JST|UTC", row)) == {"JST"}, command
+    (row,) = (
+        line for line in dev.cli("failure", "summary", "--job", "tokyo").out.splitlines() if " 404" in line
+    )
+    assert set(re.findall(r"JST|UTC", row)) == {"JST"}
 
 
 @pytest.mark.slow

@@ -91,6 +91,17 @@ def test_pages_are_followed_up_to_the_limit(api: ApiStub, cli: Cli) -> None:
     assert [request.query for request in api.sent("GET")] == ["limit=3", "limit=1&cursor=c1"]
 
 
+@pytest.mark.parametrize(("status", "is_shown"), [("failed", True), ("succeeded", False)])
+def test_success_hides_the_traceback_of_an_earlier_attempt(api: ApiStub, cli: Cli, status, is_shown) -> None:
+    ended = run(
+        status=status, attempt=2, attempts=[{"attempt": 1, "reason": "raised", "traceback": "KeyError: 7"}]
+    )
+    api.answer("POST", f"{JOB}/runs", 202, ended)
+    api.answer("GET", f"/runs/{ended['runId']}", 200, ended)
+    api.answer("GET", f"/jobs/{ended['jobId']}", 200, job())
+    assert ("KeyError: 7" in cli("job", "run", "nightly-close", "--wait", api=api).out) is is_shown
+
+
 def test_watched_retry(api: ApiStub, cli: Cli, golden: Golden) -> None:
     attempts = [{"attempt": 1, "reason": "http_status", "httpStatus": 503}]
     waiting = {"status": "scheduled", "attempts": attempts, "nextAttemptAt": "2026-03-28T22:30:05Z"}

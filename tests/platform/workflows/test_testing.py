@@ -216,7 +216,7 @@ def test_replay_of_a_stored_history(tmp_path: Path) -> None:
     path.write_text("\n".join(map(json.dumps, lines)))
     for stored in (history, path, str(path)):
         replay(pay, stored)
-        with pytest.raises(DeterminismError, match="event 2 is 'activity_wanted"):
+        with pytest.raises(DeterminismError, match="event 2 is 'activity scheduled"):
             replay(changed, stored)
     path.write_text("{}")
     with pytest.raises(ValueError, match=r"order-7.jsonl is not a history: write one with"):

@@ -136,7 +136,7 @@ async def after(number: int) -> int:
 def test_patched_code_keeps_the_old_branch_for_old_workflows() -> None:
     old = run(before, 1).history
     Execution(after, RUN).replay(old)
-    with pytest.raises(DeterminismError, match=r"event 2 is 'timer_wanted 1', .* workflow.patched"):
+    with pytest.raises(DeterminismError, match=r"event 2 is 'timer scheduled 1', .* workflow.patched"):
         Execution(part_without_sleep, RUN).replay(old)
     new = run(after, 1)
     assert new.result == 4

@@ -121,7 +121,7 @@ _calls: list[int] = []
 
 def test_different_decisions_are_reported_with_their_event() -> None:
     with pytest.raises(
-        DeterminismError, match=r"event 2 is 'activity_wanted .*double', .* 'activity_wanted .*charge'"
+        DeterminismError, match=r"event 2 is 'activity scheduled .*double', .* 'activity scheduled .*charge'"
     ):
         run(by_chance)
 
@@ -141,15 +141,16 @@ def test_history_does_not_fit_other_code() -> None:
     history = run(pay, Order(number="7", cents=250, due=date(2026, 3, 2)), wait=5).history
     Execution(pay, "run_test").replay(history)
     with pytest.raises(
-        DeterminismError, match="event 2 is 'timer_wanted 1', but the code now requests 'activity_wanted"
+        DeterminismError,
+        match="event 2 is 'timer scheduled 1', but the code now requests 'activity scheduled",
     ):
         Execution(longer, "run_test").replay(history)
     with pytest.raises(
-        DeterminismError, match="event 2 is 'timer_wanted 1', but the code now requests 'succeeded'"
+        DeterminismError, match="event 2 is 'timer scheduled 1', but the code now requests 'succeeded'"
     ):
         Execution(shorter, "run_test").replay(history)
     with pytest.raises(
-        DeterminismError, match="event 2 is 'not there', but the code now requests 'timer_wanted 1'"
+        DeterminismError, match="event 2 is 'not there', but the code now requests 'timer scheduled 1'"
     ):
         Execution(pay, "run_test").replay(history[:1])
 

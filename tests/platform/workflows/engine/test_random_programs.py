@@ -18,4 +18,4 @@ def test_deliberate_difference_is_detected() -> None:
         difference = execute("x = await note(hash('pear'))", 1, other)
         assert other.stdin is not None
         other.stdin.close()
-    assert "event 2 is 'activity_wanted random.note', but its args value now differs" in difference
+    assert "event 2 is 'activity scheduled random.note', but its args value now differs" in difference

@@ -96,7 +96,7 @@ def test_optional_field_can_be_added_and_rolled_back(kind: str, added: str) -> N
 )
 def test_other_values_are_a_mismatch(reader: type, changes: dict[str, Any]) -> None:
     history = history_of(order_class("dataclass"))
-    with pytest.raises(DeterminismError, match=r"activity_wanted .*store.* its args value now differs"):
+    with pytest.raises(DeterminismError, match=r"activity scheduled .*store.* its args value now differs"):
         replay(release(reader, **changes), history)
 
 
