@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 import runpy
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 import yaml
@@ -14,7 +16,9 @@ import yaml
 from tests.support.manual import blocks
 from tests.support.paths import ROOT
 from tocsin import PermanentError, schedules
+from tocsin.client.declare import declarations
 from tocsin.model.job import JobDocument, RetryPolicy
+from tocsin.model.notice_message import Notice, message
 from tocsin.model.policy import backoff, decide_catch_up
 
 DOCS = ROOT / "docs"
@@ -70,14 +74,35 @@ def load_examples(page: str, directory: Path) -> list[dict[str, Any]]:
 
 
 def test_examples_of_functions_behave_as_described(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, several, failing = load_examples("functions.md", tmp_path)
+    first, several, dated, waiting, failing = load_examples("functions.md", tmp_path)
     first["report"]("eu")
     output = capsys.readouterr().out
     assert f"$ tocsin run logs RUN\n{output}```" in (DOCS / "guides/functions.md").read_text()
     several["report"]("us")
     assert capsys.readouterr().out == "reporting us\n"
+    monkeypatch.setenv("TOCSIN_NOMINAL_DATE", "2027-01-04")
+    dated["extract"]()
+    assert capsys.readouterr().out == "extracting 2027-01-04\n"
+    (declaration,) = (each for each in declarations() if each.target is waiting["load"])
+    document = JobDocument.model_validate_json(json.dumps(declaration.document()))
+    assert document.after
+    assert list(document.after.jobs) == ["extract"]
+    assert document.notify
+    assert list(document.notify.to) == ["billing-alerts"]
     assert failing["count_orders"]("eu") == {"orders": 12}
     with pytest.raises(PermanentError):
         failing["count_orders"]("mars")
+
+
+def test_webhook_sample_is_the_real_body() -> None:
+    (sample,) = map(json.loads, blocks(DOCS / "guides/notifications.md", "json"))
+    scheduled_at = datetime.fromisoformat("2027-03-25T07:00:00+00:00")
+    notice = Notice(
+        key=sample["key"], cause="http_status pay.example.com", count=1, action="open", opened_at=scheduled_at,
+        jobs=1, names=["payroll"], job_id=UUID("01a2d555-0cbc-7000-91b4-374c992845e9"), scheduled_at=scheduled_at,
+        kind="failure", error="the target responded with 503, expected 2xx",
+    )  # fmt: skip
+    body = json.dumps(message(notice, "https://tocsin.example.com/ui/"))
+    assert json.loads(re.sub(r"(run_\w{8})\w+", r"\1…", body)) == sample
