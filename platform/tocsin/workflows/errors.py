@@ -59,22 +59,25 @@ class NewerRulesError(OutsideError):
     """History or activity that a later version of tocsin has written, by rules that this one does not know."""
 
 
+def _quoted(event: str) -> str:
+    """Return an event in quotes, named as in `tocsin workflow history`."""
+    return repr(re.sub(r"^([a-z]+)_wanted", r"\1 scheduled", event))
+
+
 class DeterminismError(TocsinError):
     """Workflow code that does not match its history. `place` is the number of the event."""
 
     def __init__(
         self, place: int, recorded: str, now: str, *, began_with: str = "", raised: str = ""
     ) -> None:
-        # As `tocsin workflow history` names these events.
-        recorded, now = (re.sub(r"^([a-z]+)_wanted", r"\1 scheduled", event) for event in (recorded, now))
-        outcome = f"raises {raised.rstrip('.')}" if raised else f"requests {now!r}"
+        outcome = f"raises {raised.rstrip('.')}" if raised else f"requests {_quoted(now)}"
         fix = (
             "It fits up to this failure: `tocsin workflow reset` continues from there."
             if recorded == "failed"
             else "Restore the previous code, or keep it for old workflows with workflow.patched()."
         )
         super().__init__(
-            f"the workflow's code does not match its history: event {place} is {recorded!r}, but the code now "
+            f"the workflow's code does not match its history: event {place} is {_quoted(recorded)}, but the code now "
             f"{outcome}. {fix}"
             + (
                 f" The workflow was started with {began_with}: keep a worker with that version until the "
@@ -92,7 +95,7 @@ class ArgumentsError(DeterminismError):
     def __init__(self, place: int, recorded: str, values: str, before: str, now: str) -> None:
         TocsinError.__init__(
             self,
-            f"the workflow's code does not match its history: event {place} is {recorded!r}, but its {values} "
+            f"the workflow's code does not match its history: event {place} is {_quoted(recorded)}, but its {values} "
             f"value now differs: {now} instead of {before}. The code has changed, or depends on a clock, "
             "random numbers or the order of a set: get such values from workflow.now(), workflow.random(), "
             "workflow.side_effect() or an activity.",
