@@ -28,20 +28,20 @@ def page(name: str) -> Path | None:
 
 def search(text: str) -> list[Path]:
     """Return the pages that contain all words of a text, the best first."""
-    words = _stems(text)
+    query_stems = _stems(text)
     paths = [path for folder in _FOLDERS for path in sorted((packaged("docs") / folder).glob("*.md"))]
-    ranks = {path: rank for path in paths if words and (rank := _rank(path, words))}
+    ranks = {path: rank for path in paths if query_stems and (rank := _rank(path, query_stems))}
     return sorted(ranks, key=ranks.__getitem__, reverse=True)
 
 
-def _rank(path: Path, words: list[str]) -> tuple[bool, bool, bool, float] | None:
+def _rank(path: Path, query_stems: list[str]) -> tuple[bool, bool, bool, float] | None:
     """Return whether the title or a heading has the words, whether the page teaches, and the share of the words."""
     text = path.read_text(encoding="utf-8")
     stems = _stems(text)
-    if not (count := min(map(stems.count, words))):
+    if not (count := min(map(stems.count, query_stems))):
         return None
     headings = re.findall(r"(?m)^#+ (.*)", re.sub(r"(?ms)^```.*?^```", "", text))
-    matches = [set(words) <= set(_stems(heading)) for heading in headings]
+    matches = [set(query_stems) <= set(_stems(heading)) for heading in headings]
     teaches = path.parent.name != "reference"
     return matches[0], any(matches) and teaches, any(matches), count / len(stems)
 

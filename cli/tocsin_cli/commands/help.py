@@ -50,8 +50,8 @@ def topic(
             f"use a command, exit-codes, the name of an alert, or one of: {', '.join(pages)}",
         )
     print(matches[0].read_text(encoding="utf-8"), end="")
-    if others := [f"{path.parent.name}/{path.stem}" for path in matches[1 : 1 + _FURTHER_PAGES]]:
-        note(f"\nmore pages for `tocsin help`: {', '.join(others)}")
+    if further_pages := [f"{path.parent.name}/{path.stem}" for path in matches[1 : 1 + _FURTHER_PAGES]]:
+        note(f"\nmore pages for `tocsin help`: {', '.join(further_pages)}")
 
 
 def _command_help(context: Any, words: list[str]) -> str:
