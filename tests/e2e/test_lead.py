@@ -43,8 +43,8 @@ def reserve(platform: Platform, worker: Process, tasks: dict[str, dict]) -> date
         if count(platform, RESERVED) == len(tasks):
             return at
         worker.resume()
-        for name in tasks:
-            platform.client.delete(f"/jobs/name:{name}").raise_for_status()
+        for name in tasks:  # a run that has begun would keep its slot, and a full worker prepares nothing
+            platform.client.delete(f"/jobs/name:{name}", params={"runs": "cancel"}).raise_for_status()
     raise AssertionError("unreachable")
 
 

@@ -55,6 +55,8 @@ def test_edit_ends_the_gap_of_an_excluded_day(api: Api) -> None:
         "INSERT INTO gaps SELECT partition_id, job_id, %s, %s, 1440, false, 1, now(), 'excluded' FROM jobs RETURNING 1",
         today, today + timedelta(minutes=1439),
     )  # fmt: skip
+    # A node records the gap and advances the trigger together.
+    api.rows("UPDATE triggers SET scheduled_at = %s, fire_at = %s RETURNING 1", today + DAY, today + DAY)
     assert api.http.get("/jobs/name:nightly/why").json()["code"] == "excluded"
     api.http.patch("/jobs/name:nightly", json={"schedule": {"except": None}})
     ((first, last, count, reason),) = api.rows("SELECT first_at, last_at, count, reason FROM gaps")
