@@ -18,7 +18,7 @@ def run_clock(client: Client, mode: TimeMode) -> Clock:
     def zone_of_job(job_id: str) -> str | None:
         try:
             return zone_name(client.get(job_path(job_id)))
-        except Failure:  # a deleted job has no zone
+        except Failure:  # a job that is deleted or unreachable must not hide its runs
             return None
 
     return Clock(mode=mode, now=client.now, zone_of_job=zone_of_job)

@@ -10,6 +10,7 @@ import typer
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.job_zones import run_clock
 from tocsin_cli.options import (
     Format,
     JobOption,
@@ -81,7 +82,7 @@ def report(
         if breaches:
             filters |= range_of(start, end)
             items = list(client.items("/breaches", _MAX_ITEMS, **filters))
-            emit(items, output, name="runId", table=_breach_table(Clock(mode=time, now=client.now)))
+            emit(items, output, name="runId", table=_breach_table(run_clock(client, time)))
             return 0
         filters["to"] = last and f"{last}T00:00:00Z"
         items = list(client.items("/service-levels", _MAX_ITEMS, **filters))

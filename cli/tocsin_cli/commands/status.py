@@ -7,11 +7,11 @@ from typing import Any
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
+from tocsin_cli.job_zones import run_clock
 from tocsin_cli.options import DetailOutput, Format, Server, Team, Time, TimeMode, command_group, start_of
 from tocsin_cli.views.details import print_details
 from tocsin_cli.views.emit import Item, emit
 from tocsin_cli.views.status import needs_attention, status_details
-from tocsin_cli.views.times import Clock
 
 app = command_group()
 _MAX_ROWS = 20
@@ -30,10 +30,10 @@ def status(
     """
     with Client(server, team=team) as client:
         report = _read(client, team)
-    if output in (None, Format.TABLE, Format.WIDE):
-        print_details(status_details(report, Clock(mode=time, now=client.now), client.link()))
-    elif output:
-        emit([report], output, name="team", single=True)
+        if output in (None, Format.TABLE, Format.WIDE):
+            print_details(status_details(report, run_clock(client, time), client.link()))
+        elif output:
+            emit([report], output, name="team", single=True)
     return ExitCode.NO if needs_attention(report) else ExitCode.OK
 
 

@@ -268,7 +268,7 @@ def list_workflows(
         if is_narrowed:
             items = (item for item in items if {item["status"], status_of(item, item)}.intersection(statuses))
         workflows = list(islice(items, limit))
-    emit(workflows, output, name="runId", table=workflow_table(Clock(mode=time, now=client.now)))
+        emit(workflows, output, name="runId", table=workflow_table(run_clock(client, time)))
 
 
 @app.command("get")
@@ -367,7 +367,10 @@ def timeline(
             )
             spans += page["items"]
             after = page["next"]
-    emit(spans[:limit], output, name="event", table=timeline_table(Clock(mode=time, now=client.now)))
+        clock = run_clock(client, time)
+        is_table = output in {Format.TABLE, Format.WIDE}
+        zone = clock.zone(client.get(_path(client, workflow))) if is_table else None
+    emit(spans[:limit], output, name="event", table=timeline_table(clock, zone))
     if after is not None or len(spans) > limit:
         note(f"showing the first {limit}; use --limit to see more")
 

@@ -226,10 +226,11 @@ def summary_table(clock: Clock, zone: str | None, fields: Sequence[str], *, comp
     return table_of(columns, wide=("RUN", "OLDEST"))
 
 
-def timeline_table(clock: Clock) -> Table:
+def timeline_table(clock: Clock, zone: str | None) -> Table:
     """Return the table of a workflow's activities, child workflows and timers."""
     columns: Columns = {
-        "EVENT": "event", "KIND": "kind", "NAME": "name", "STATUS": "status", "STARTED": clock.column("startedAt"),
+        "EVENT": "event", "KIND": "kind", "NAME": "name", "STATUS": "status",
+        "STARTED": lambda span: clock.show(span.get("startedAt"), zone),
         "DURATION": _duration, "END-EVENT": "endedBy", "RUN": "runId", "ERROR": "error",
         "ARGUMENTS": _arguments,
     }  # fmt: skip

@@ -95,10 +95,10 @@ def _waits(page: Item, clock: Clock) -> str:
     lines = []
     if unfired := page.get("unfired"):
         lines.append(
-            f"{unfired['jobName']} was due {clock.show(unfired['since'])}, and no node has fired it."
+            f"{unfired['jobName']} was due {clock.column('since')(unfired)}, and no node has fired it."
         )
     for group in page.get("items", ()):
-        oldest = f"oldest {shown_run_id(group['oldestRunId'])}, due {clock.show(group['oldestTime'])}"
+        oldest = f"oldest {shown_run_id(group['oldestRunId'])}, due {clock.column('oldestTime')(group)}"
         lines += [
             f"{counted(group['count'], 'run')} of {_job_names(group)}; {oldest}",
             f"  {group['cause']['detail']}",

@@ -84,14 +84,12 @@ class Clock:
         return lambda item: self.show(item.get(key), zone or self.zone(item))
 
     def zone(self, run: Mapping[str, Any]) -> str | None:
-        """Return the time zone of a run's job, if this format needs it."""
-        newest = parse_run_id(run.get("newestRunId") or "")  # of a group of runs
-        job_id = run.get("jobId") or (newest and format_job_id(newest.job_id))
-        return (
-            self.zone_of_job(job_id)
-            if job_id and self.mode in (TimeMode.RELATIVE, TimeMode.NOMINAL)
-            else None
-        )
+        """Return the time zone of the job of a run or a group of runs, if this format needs it."""
+        if self.mode not in (TimeMode.RELATIVE, TimeMode.NOMINAL):
+            return None
+        key = parse_run_id(run.get("runId") or run.get("newestRunId") or run.get("oldestRunId") or "")
+        job_id = run.get("jobId") or (key and format_job_id(key.job_id))
+        return self.zone_of_job(job_id) if job_id else None
 
     def show(self, text: str | None, zone: str | None = None) -> str:
         """Format a time of the API, `-` for None; `zone` is the time zone of the job."""

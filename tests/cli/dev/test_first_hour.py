@@ -45,10 +45,24 @@ def test_every_command_shows_a_run_in_the_zone_of_its_job(dev: Dev) -> None:
     for command in ("run list", "run list tokyo", "run list --reason http_status", "failure list"):
         (row,) = (line for line in dev.cli(*command.split()).out.splitlines() if run_id in line)
         assert set(re.findall(r"JST|UTC", row)) == {"JST"}, command
-    (row,) = (
-        line for line in dev.cli("failure", "summary", "--job", "tokyo").out.splitlines() if " 404" in line
+    for command in ("failure summary --job tokyo", "status"):
+        (row,) = (
+            line for line in dev.cli(*command.split()).out.splitlines() if "404" in line and " ago " in line
+        )
+        assert set(re.findall(r"JST|UTC", row)) == {"JST"}, command
+
+
+@pytest.mark.slow
+def test_every_command_shows_a_workflow_in_the_zone_of_its_job(dev: Dev, tmp_path: Path) -> None:
+    (tmp_path / "osaka.yaml").write_text(
+        "name: osaka\nschedule: {cron: 0 4 1 1 *, timeZone: Asia/Tokyo}\n"
+        "task: {workflow: {name: sample_workflows.approval, args: [contract]}}\n"
     )
-    assert set(re.findall(r"JST|UTC", row)) == {"JST"}
+    assert dev.cli("apply", "--yes", str(tmp_path / "osaka.yaml")).code == 0
+    run_id = dev.cli("job", "run", "osaka", "-o", "name").out.strip()
+    eventually(lambda: dev.json("workflow", "timeline", run_id))
+    for command in (f"get {run_id}", f"timeline {run_id}", "list --function sample_workflows.approval"):
+        assert set(re.findall(r"JST|UTC", dev.cli("workflow", *command.split()).out)) == {"JST"}, command
 
 
 @pytest.mark.slow
