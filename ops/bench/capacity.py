@@ -221,55 +221,72 @@ def _validation(results: dict[str, Any]) -> str:
 
 _HEAD = """# Capacity planning
 
-`make bench ARGS=--main` generates this page: the average load from [runs that are due one by one](../internals/benchmarks.md#runs-one-by-one),
-storage and peaks from [bursts of {jobs:,.0f} plain and usual jobs](performance.md). All jobs are created through the
-REST API, on the distribution's PostgreSQL with its default settings. Core counts refer to the machine named there.
+This page estimates the cores and the storage that a load needs. The figures for average load come from a benchmark of
+[runs that are due one by one](../internals/benchmarks.md#runs-one-by-one). The figures for storage and bursts come from a benchmark
+in which {jobs:,.0f} jobs are due together.
+
+[Performance](performance.md) describes the machine and the method. It also defines the two kinds of measured jobs, *plain* and *usual*.
 
 ## Average load
 
+The table shows how many cores each component needs:
+
 """
 _STORE = """
-The core counts assume {busy:.0%} utilisation and {replicas} copies of each message in RabbitMQ. One copy was measured, and each
-further copy is assumed to cost the same. Measured are 100 and 500 runs a second, of GET requests with the overlap policy `skip`;
-the other rates lie on the line through them. Each node adds the cost of its eight rounds a second. Retries are due between
-these rounds, and cost PostgreSQL several times as much.
+- The counts keep the cores {busy:.0%} busy.
+- They assume that RabbitMQ keeps {replicas} copies of each message, and that each copy costs as much as the one that was measured.
+- The benchmark measures 100 and 500 runs a second. Its jobs send GET requests and have the overlap policy `skip`. The counts for other rates
+  are extrapolated linearly.
+- Each additional node adds some load, because every node creates its runs in eight batches a second.
+- A retry costs PostgreSQL several times as much as a first attempt, because retries become due between these batches and are handled separately.
 
 ## Storage
 
-For {days} days at {average:,} runs per second. Sizes include indexes, and the rows that vacuum has not yet removed after a burst; the
-responses of your targets need space in addition. With the given number of [shards](scaling.md), each database stays below a
-terabyte, so that it can be copied and restored in time. Lowering `TOCSIN_RETENTION_DAYS` is cheaper than adding hardware.
+The table assumes {average:,} runs a second and {days} days of history. Sizes include indexes, and dead rows that vacuum has not yet removed
+after a burst. The stored responses of your targets need additional space.
+
+A [shard](scaling.md) is one PostgreSQL database. The table gives enough shards to keep each below a terabyte, so that you can back it up and
+restore it in time. Lowering `TOCSIN_RETENTION_DAYS` is cheaper than adding hardware.
 
 | jobs | a run | history | shards | a job | {jobs:.0f} million jobs | WAL of a run | WAL a day |
 |---|---:|---:|---:|---:|---:|---:|---:|
 """
 _PEAK = """
-The first change to a page after a checkpoint also writes the whole page to the WAL.
+The WAL (PostgreSQL's write-ahead log) grows faster after each checkpoint, because PostgreSQL then writes every changed page in full once.
 
 ## Bursts
 
-The figures in this section are simulated. If {midnight:,} runs are due at midnight, a small cluster starts 99% of them within
-{plain:.1f} s for plain jobs and {usual:.1f} s for usual ones. It tolerates the loss of any one node, worker or broker, and has {all} cores in total:
-{nodes} nodes and {workers} workers with one core each, and {brokers} brokers and a database with {cores} cores each.
+The figures in this section are simulated. Consider a small cluster with {all} cores, which tolerates the loss of any one node, worker or broker:
 
-**Slow calls** need worker slots rather than cores: a worker process runs {slots} calls concurrently (`TOCSIN_WORKER_SLOTS`).
-You need at least *runs per second × seconds per call ÷ {slots}* worker processes, and *runs due ÷ {slots}* to start a whole
-burst immediately. The figures below assume that targets respond immediately.
+- {nodes} nodes and {workers} workers with one core each
+- {brokers} brokers and one database with {cores} cores each
 
-Once they are due, {peak:,} runs need {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual ones, so starting them within one second takes at
-least that many cores. The table shows the p50 and p99 start lateness for a single burst of this size, one
-burst per second for ten seconds, and the same ten bursts with `jitter: 60s`. Only the single burst is [prepared ahead](scaling.md#bursts).
+If {midnight:,} runs are due at midnight, this cluster starts 99% of them within {plain:.1f} s for plain jobs, or within {usual:.1f} s for usual jobs.
+
+**Slow calls** need worker slots rather than cores. A worker process runs {slots} calls concurrently (`TOCSIN_WORKER_SLOTS`).
+For a steady load, you need at least *runs per second × seconds per call ÷ {slots}* worker processes. To start a whole burst immediately, you need
+*runs in the burst ÷ {slots}* worker processes. The figures below assume that targets respond immediately.
+
+A burst of {peak:,} runs needs {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual jobs, not counting its [preparation](scaling.md#bursts).
+To start the usual jobs within one second, you therefore need at least {seconds[1]:.0f} cores.
+
+The table shows how late runs start, as median and 99th percentile, for three loads:
+
+- **One burst** has {peak:,} runs, which the workers prepare before they are due.
+- **Ten bursts** of that size follow each other, one each second. The workers have no time to prepare them.
+- **Ten bursts, jitter** is the same load with `jitter: 60s`, which spreads each burst over a minute.
 
 | jobs | nodes | shards | brokers | workers | cores | one burst | ten bursts | ten bursts, jitter |
 |---|---:|---:|---:|---:|---:|---|---|---|
 """
 _VALIDATION = """
-Each node and worker is one process with one core. Shards and brokers are given as machines × cores. Workers are the first
-bottleneck, and they are stateless: add workers before the top of the hour and remove them afterwards.
+Each node and each worker is one process with one core. The columns for shards and brokers show machines × cores.
+
+Workers are the first bottleneck. They keep no state, so you can add workers before the top of the hour and remove them afterwards.
 
 ## Simulation accuracy
 
-Measured and simulated p50 and p99 start lateness, with all components sharing two cores:
+The table compares measured and simulated lateness, as median and 99th percentile. All components share two cores.
 
 | jobs | due together | measured | simulated |
 |---|---:|---|---|

@@ -91,20 +91,29 @@ the reference in its conditions. `make bench ARGS="--only size"` measures one ch
 $ .venv/bin/python ops/bench/spread.py --rates 300 --seconds 60
 ```
 """
-_JOBS = """A *plain* job sends a GET request and shares its schedule with the others. A *usual* job has HTTPS, a secret, a JSON body with a
-template, a signature, a schedule of its own, the overlap policy `skip` and a service level. A *node* (`tocsin beat`) creates the
-runs that are due, and a *worker* executes them.
+_JOBS = """The benchmarks use two kinds of HTTP jobs:
+
+- A *plain* job sends a GET request. All plain jobs have the same schedule.
+- A *usual* job sends a signed HTTPS request with a secret and a templated JSON body. Each usual job has its own schedule, the overlap
+  policy `skip` and a [service level](../guides/service-levels.md).
+
+A *burst* is a large number of jobs that are due in the same second.
 """
 _METHOD = """
 ## Method
 
-All figures on this page are measured through the command line, the REST API and the Python client, on the distribution's
-PostgreSQL with its default settings and 30 days of history. One machine runs everything: PostgreSQL, RabbitMQ with a durable quorum queue and without
-TLS, one API process, one node, one worker, the peers and the target. Machines differ and are noisy, so trust the ratios, whose
-sides are measured in the same run. Runs behind each median: {rounds} for workflows and the burst of {jobs}, {spread} for runs one by one, 1 for the others.
+The benchmarks use tocsin as you do: through the command line, the REST API and the Python client. One machine runs everything:
 
-`make bench ARGS=--main` installs the servers, measures for about 40 minutes, and writes this page,
-[capacity](capacity.md) and [all figures](../internals/benchmarks.md). It includes Temporal if `temporal` is on the PATH.
+- the distribution's PostgreSQL, with its default settings and 30 days of history
+- RabbitMQ, with a durable quorum queue and without TLS
+- one API process, one node and one worker
+- the server that the jobs call, and the systems that tocsin is compared with
+
+Machines differ and are noisy, so trust ratios more than absolute figures. Both sides of a ratio are measured in the same benchmark.
+The figures for workflows and for the burst of {jobs} jobs are medians of {rounds} measurements. {others}
+
+`make bench ARGS=--main` installs the servers and measures for about 40 minutes. The command writes this page,
+[Capacity planning](capacity.md) and [the list of all figures](../internals/benchmarks.md). It also measures Temporal if `temporal` is on the PATH.
 
 Machine: """
 
@@ -177,15 +186,17 @@ def write(docs: Path = DOCS) -> None:
 def text(results: Results) -> str:
     """Render docs/operation/performance.md."""
     answers = "".join(f"\n**{question}** {answer}\n" for question, answer in _answers(results))
+    spread = max(row["samples"] for row in results["spread"]["figures"])
+    others = f"Those for steady loads are medians of {spread}. " if spread > 1 else ""
     method = _METHOD.format(
         rounds=results["clients"]["figures"][0]["samples"],
-        spread=max(row["samples"] for row in results["spread"]["figures"]),
         jobs=number(_medians(results)["plain, burst, jobs"]),
+        others=f"{others}The other figures are measured once.",
     )
     subjects = {
         "clients": "Workflows and `apply`",
         "backlog": "Backlog of workflows",
-        "spread": "Runs one by one",
+        "spread": "Steady loads",
         "shapes": "All other figures",
     }
     dates = "".join(
@@ -244,9 +255,9 @@ def _backlog(results: Results) -> str:
         for system in ("tocsin", "Absurd", "DBOS")
     )  # fmt: skip
     return (
-        "\n\nWith a [backlog](../internals/benchmarks.md#backlog-of-workflows), no caller waits for a result. tocsin then completes"
-        f" {one['ratio']:.1f} times as many workflows of one step as Absurd, a library whose workers poll PostgreSQL, and"
-        f" {ten['ratio']:.1f} times as many of ten steps. Both have two workers.\n\n"
+        "\n\nIn a [backlog](../internals/benchmarks.md#backlog-of-workflows), many workflows are started without waiting for their"
+        " results. Absurd is a library whose workers poll PostgreSQL. With two workers each, tocsin is"
+        f" {one['ratio']:.1f} times as fast as Absurd for workflows of one step, and {ten['ratio']:.1f} times as fast for ten steps.\n\n"
         f"| | 1 step, backlog | 10 steps, backlog |\n|---|---:|---:|{rows}"
     )
 
@@ -266,7 +277,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         for system in _SYSTEMS if f"{system}, 1-step, rate" in values
     )  # fmt: skip
     temporal_note = (
-        " Temporal is its development server with SQLite, not a production cluster."
+        " The figures for Temporal are those of its development server with SQLite, not of a production cluster."
         if "Temporal, 1-step, rate" in values
         else ""
     )
@@ -278,7 +289,6 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
     ]
     own, peer = (max(_modes(values, system, "1-step, rate")) for system in ("tocsin", "DBOS"))
-    compared = f"{own / peer:.2f} times as many a second as"
     large, size = (
         value("plain, large burst, jobs"),
         {row["figure"]: row for row in results["size"]["figures"]},
@@ -286,41 +296,47 @@ def _answers(results: Results) -> list[tuple[str, str]]:
     return [
         (
             "How many runs a second?",
-            f"On {cores}, PostgreSQL and RabbitMQ included, with {large} jobs due together: {both('large burst, runs started', '/s')}."
-            " Workers [prepare a burst](scaling.md#bursts) before it is due, so a lasting load reaches a lower rate.",
+            f"In a burst of {large} jobs, tocsin starts {value('plain, large burst, runs started')} plain or"
+            f" {value('usual, large burst, runs started')} usual runs a second. The machine has {cores}, which also"
+            " run PostgreSQL and RabbitMQ. A steady load reaches a lower rate, because workers can [prepare](scaling.md#bursts) only a burst"
+            " in advance.",
         ),
         (
             "How late do they start?",
-            f"Of {value('plain, burst, jobs')} plain jobs that are due in the same second, half start within {lateness[0]}. Of usual"
-            f" jobs, half start within {lateness[1]}.",
+            f"In a burst of {value('plain, burst, jobs')} plain jobs, half start within {lateness[0]}. With usual"
+            f" jobs, half start within {lateness[1]}. At a steady 500 runs a second, 99 % start within"
+            f" {capacity.bound(values['500 a second, lateness p99'])}.",
         ),
         (
             "How does it compare?",
             f"With {value('plain, burst, jobs')} schedules due together, celery beat sends {value('beat, entries sent')} tasks a second to the"
-            f" broker and RedBeat {value('redbeat, entries sent')}. tocsin records and executes {value('plain, burst, runs started')} plain"
+            f" broker, and RedBeat sends {value('redbeat, entries sent')}. tocsin records and executes {value('plain, burst, runs started')} plain"
             f" or {value('usual, burst, runs started')} usual runs a second.",
         ),
         (
             "How fast are workflows?",
-            f"From start to result through each system's own client. With one step, tocsin completes {compared} DBOS, a library that"
-            f" runs workflows in the caller's process; each in its faster mode.{temporal_note}"
-            f" A call of tocsin's client costs {value('workflow start, CPU of the client')} ms of CPU.\n\n"
-            f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}"
+            "A caller starts a workflow through the system's own client and waits for the result. A step is one empty activity. The table"
+            " shows the time for a single caller, and the workflows per second for 32 concurrent callers.\n\n"
+            f"| | 1 step, alone | 1 step, 32 callers | 10 steps, alone | 10 steps, 32 callers |\n|---|---:|---:|---:|---:|{workflows}\n\n"
+            "DBOS is a library that runs workflows in the caller's process. With one step and 32 callers, tocsin's best rate is"
+            f" {own / peer:.2f} times the best rate of DBOS.{temporal_note}"
+            f" Starting a workflow costs tocsin's client {value('workflow start, CPU of the client')} ms of CPU."
             + (_backlog(results) if "backlog" in results else ""),
         ),
         (
             "What do ten million jobs cost?",
-            f"[With ten million plain ones](../internals/benchmarks.md#ten-million-jobs) in one database, a run costs"
-            f" {size['burst, CPU of a run']['ratio']:.1f} times as much CPU as in an empty database in a burst, and"
-            f" {size['100 a second, CPU of a run']['ratio']:.1f} times at 100 a second. Extrapolated from {large}, one API process"
-            f" creates them in {hours[0]}, and usual ones in {hours[1]}."
-            f" `tocsin apply` creates {value('apply, rate')} jobs a second. [Capacity planning](capacity.md#storage) has the storage.",
+            "The benchmark compares a database that holds [ten million plain jobs](../internals/benchmarks.md#ten-million-jobs) with an"
+            f" empty one. In the full database, a run needs {size['burst, CPU of a run']['ratio']:.1f} times as much CPU in a burst, and"
+            f" {size['100 a second, CPU of a run']['ratio']:.1f} times as much at a steady 100 runs a second."
+            " [Capacity planning](capacity.md#storage) lists the storage that the jobs need.\n\n"
+            f"One API process would need {hours[0]} to create ten million plain jobs, or {hours[1]} for usual jobs. These times are"
+            f" extrapolated from creating {large} jobs. `tocsin apply` creates {value('apply, rate')} jobs a second.",
         ),
         (
             "What does a run cost?",
-            f"CPU of node, worker, PostgreSQL and RabbitMQ in a burst: {both('large burst, CPU of a run', ' µs')}. Runs"
-            f" that are due one by one cost {value('100 a second, CPU of a run')} µs at 100 a second and"
-            f" {value('500 a second, CPU of a run')} µs at 500; 99 % start within {capacity.bound(values['500 a second, lateness p99'])}. History:"
+            "These figures add up the CPU time of the node, the worker, PostgreSQL and RabbitMQ. In a burst, a run costs"
+            f" {both('large burst, CPU of a run', ' µs')}. Under a steady load, a run costs {value('100 a second, CPU of a run')} µs at"
+            f" 100 runs a second, and {value('500 a second, CPU of a run')} µs at 500. In the history, a run takes"
             f" {both('large burst, a run in the history', ' bytes')}.",
         ),
     ]
