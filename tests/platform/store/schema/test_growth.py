@@ -28,6 +28,7 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
 from tocsin.store.schema import days, old_rows, tables
 from tocsin.store.shards import async_connections, connect, engine_for
+from tocsin.store.triggers import lead
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
@@ -47,6 +48,9 @@ INSERT INTO dead_messages (message_id, queue, reason, properties, body, size)
 VALUES (gen_random_uuid(), 'q', 'unreadable', '{}', '', 0);
 INSERT INTO workflow_events SELECT partition_id, job_id, scheduled_at, 1, 'started', now(), '{}' FROM runs
 WHERE task_kind = 'workflow' ON CONFLICT DO NOTHING;
+INSERT INTO workflow_links (partition_id, lineage, job_id, scheduled_at, link_job, link_at)
+SELECT partition_id, gen_random_uuid(), job_id, scheduled_at, job_id, scheduled_at FROM workflows
+ORDER BY scheduled_at DESC LIMIT 1;
 INSERT INTO run_logs SELECT partition_id, job_id, scheduled_at, 1, 1, 1, '[]' FROM runs ON CONFLICT DO NOTHING;
 INSERT INTO job_events SELECT partition_id, gen_random_uuid(), now(), 'skip', 'default', now() FROM runs LIMIT 1
 """
@@ -114,6 +118,8 @@ class Installation:
         parking.revoke_stamped(self.db, [f"day={day}"], parking.Scope("default", "celery"), now)
         (cancelled,) = releasing.claim(self.db, 10, 1000)
         releasing.record(self.db, [cancelled.delivery(None, is_final=True)])
+        partitions = list(self.node.loops[0].epochs)
+        assert lead.announce(self.db, PlanCache(), partitions, now + HOUR, announced=set())
         for quarter in range(4):
             self.call("POST", f"/jobs/name:pausing/{'resume' if quarter % 2 else 'pause'}", reason="test")
             self.clock.advance(6 * HOUR - 6 * timedelta(seconds=20))
