@@ -73,5 +73,5 @@ class ChildHandle(StoppableFuture, Generic[R]):
         self, name: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, None]: ...
     def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
-        """Send a signal to the child, at least once. Raises ActivityError if it has ended."""
+        """Send a signal to the child, at least once. It has no effect if the child has ended."""
         return self._send(name, args, kwargs)

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 from tocsin.workflows import messages
 from tocsin.workflows.activity_context import current
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Caller, checked, new_activity, when_awaited
+from tocsin.workflows.errors import PermanentError
 from tocsin.workflows.values import data
 
 _OPTIONS = {"timeout": "30s", "retry_policy": {"initial": "1s", "max": "1m"}, "max_attempts": 10}
@@ -35,7 +37,9 @@ def _has_started() -> bool:
 
 
 def _signal_child(name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
-    _signal(current("a signal").child, name, args, kwargs)
+    # The child may have ended because of this signal, which a crash or a repair then sends again.
+    with suppress(PermanentError):
+        _signal(current("a signal").child, name, args, kwargs)
 
 
 SIGNAL: Activity[..., None] = new_activity(_signal, "tocsin.signal", _OPTIONS)

@@ -120,6 +120,10 @@ async def rack(tag: str, options: dict[str, Any], action: str) -> Any:
         return handle.id
     if action == "boot":
         await handle.signal("boot", "debian")
+    elif action == "boot twice":
+        await handle.signal("boot", "debian")
+        await asyncio.wait([handle])
+        await handle.signal("boot", "debian")
     elif action == "cancel":
         await asyncio.sleep(1)
         handle.cancel()

@@ -50,6 +50,10 @@ def test_handle_signals_its_child(world: Families, naming) -> None:
     assert world.execute(code.rack, naming[0], "boot") == f"{naming[1]} runs debian"
 
 
+def test_signal_that_is_repeated_after_the_end_of_the_child_has_no_effect(world: Families, naming) -> None:
+    assert world.execute(code.rack, naming[0], "boot twice") == f"{naming[1]} runs debian"
+
+
 def test_handle_cancels_its_child_and_awaits_the_cleanup(world: Families, naming) -> None:
     assert world.execute(code.rack, naming[0], "cancel") == "cancelled by its handle"
     assert world.ledger.lines() in (["acquired", "released"], [])  # a busy worker may not have begun it

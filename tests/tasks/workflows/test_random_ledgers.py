@@ -21,8 +21,9 @@ def _wait_for_detached_children(incidents: Incidents) -> None:
     try:
         incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))
     except AssertionError:
-        rows = incidents.platform.database.execute("SELECT to_jsonb(r) FROM runs r WHERE finished_at IS NULL")
-        pytest.fail(f"runs have not ended: {rows.fetchall()}")
+        statement = "SELECT to_jsonb(r) FROM runs r WHERE finished_at IS NULL"
+        shards = (incidents.platform.database, *incidents.other_shards)
+        pytest.fail(f"runs have not ended: {[conn.execute(statement).fetchall() for conn in shards]}")
 
 
 def check(incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Driver]] = (Driver,)) -> None:
