@@ -15,6 +15,7 @@ from tests.support.paths import APPS
 from tests.support.patience import PATIENCE, eventually
 from tests.support.platform import Platform
 from tests.support.ports import reserve_port
+from tests.support.processes import Process
 from tocsin import Client
 from tocsin.client import WorkflowRun
 from tocsin.ids import PARTITIONS, partition_of_name
@@ -67,6 +68,7 @@ class Installation:
     platform: Platform
     folder: Path
     metrics: str  # address of the worker's
+    worker: Process = field(init=False)
 
     @property
     def worker_env(self) -> dict[str, str]:
@@ -82,7 +84,7 @@ def installation(two_shard_platform: Platform, tmp_path_factory: pytest.TempPath
     running = Installation(
         two_shard_platform, tmp_path_factory.mktemp("ledgers"), f"127.0.0.1:{reserve_port()}"
     )
-    two_shard_platform.worker(
+    running.worker = two_shard_platform.worker(
         **running.worker_env, TOCSIN_POOLS="default,gpu", TOCSIN_METRICS=running.metrics
     )
     return running

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 from tocsin.model.tasks.celery_task import is_step_of_canvas
-from tocsin.store.workflows.links import LINK
+from tocsin.store.workflows.lookup import LINK
 from tocsin.workflows import children, definitions
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import ActivityOptions

@@ -22,7 +22,7 @@ from tocsin.ids import RunKey
 from tocsin.runtime import crash_points
 from tocsin.store.shards import Shard
 from tocsin.store.workflows.ended import QUERY_ENDED
-from tocsin.store.workflows.links import LINK
+from tocsin.store.workflows.lookup import LINK
 from tocsin.telemetry import traces
 from tocsin.workflows.codec import Values
 from tocsin.workflows.engine.execution import Execution

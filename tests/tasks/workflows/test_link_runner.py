@@ -67,6 +67,25 @@ def test_reset_of_the_parent_continues_its_child(world: Families, is_terminated:
     assert world.ledger.lines() == ["acquired", "released"]
 
 
+def test_child_stops_if_its_repaired_parent_does_not_request_it_again(
+    world: Families, installation: Installation
+) -> None:
+    parent, child = _awaiting(world)
+    eventually(lambda: _description(installation, parent)["waitsFor"] == f"child {code.machine.name}")
+    installation.worker.pause()
+    try:
+        parent.reset().terminate()
+    finally:
+        installation.worker.resume()
+    assert child.wait(PATIENCE).status == "cancelled"
+    assert world.ledger.lines() == ["acquired"]  # without its cleanup, so that a repair can continue it
+    parent = world.client.workflow(world.tag).reset()
+    eventually(lambda: world.client.workflow(world.remote_id).run_id != child.run_id)
+    world.client.signal_workflow(world.remote_id, "boot", "debian")
+    assert parent.result(PATIENCE) == f"{world.remote_id} runs debian"
+    assert world.ledger.lines() == ["acquired", "released"]
+
+
 def test_parent_follows_a_reset_of_its_child(world: Families) -> None:
     parent, child = _awaiting(world)
     child.reset().signal("boot", "debian")

@@ -5,9 +5,8 @@ run, the *link*, which executes no code. Each claim of the link calls `follow` i
 finds the workflow, passes the link's messages on, and returns the outcome, with which the link ends. A row in
 `workflow_links` makes a repeated call find the same workflow, and lets a node wake the link (`link_wakeups`).
 
-A repair of the parent continues the link in a new run of the same lineage, which repairs the workflow in turn.
-
-Weakness: if the corrected code of a live parent no longer requests the child, its workflow continues alone.
+A repair of the parent asks the link to stop its workflow, as it stops any other child. If the parent requests the
+child again, a new run of the link, with the same lineage, continues the workflow.
 """
 
 from __future__ import annotations
@@ -30,13 +29,12 @@ from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.arrays import run_arguments
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions.details import WATCH_END
-from tocsin.store.workflows import lookup, messages, resets, sql, starting
+from tocsin.store.workflows import lookup, messages, repairs, resets, sql, starting
+from tocsin.store.workflows.lookup import LINK
 from tocsin.store.workflows.workflow_tasks import outcome_of
 from tocsin.workflows.history.events import STOPPED, Event, Kind
 from tocsin.workflows.requests.start_request import StartBody, job_of
 
-# Name of the workflow that links execute. Workers of earlier releases do not know it and pass the run on.
-LINK = "tocsin.link"
 _OF_RUN = "r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(at)s"
 # Index: the primary keys.
 _LINK = f"""
@@ -222,6 +220,11 @@ def _pass_on(conn: Connection, workflow: RunKey, request: Request, is_starter: b
         with suppress(ConflictError):  # the workflow has ended
             if event.kind in (Kind.SIGNAL, Kind.UPDATE, Kind.QUERY):
                 messages.send(conn, workflow, event.kind, event.item, event.data)
+            elif event.kind is Kind.CANCEL and event.item == sql.REPAIR_ITEM:
+                is_given_up = True
+                messages.lift_time_limit(conn)
+                if is_starter and repairs.lock(conn, workflow) not in (None, *FINAL):
+                    repairs.prepare(conn, workflow, "its parent was reset")
             elif event.kind is Kind.CANCEL and event.item != "parent":
                 messages.cancel(conn, workflow, None, event)
             elif event.kind is Kind.CANCEL:

@@ -26,6 +26,8 @@ from tocsin.store.shards.transactions import driver
 
 _MAX_DEPTH = 100
 _MAX_NUMBER_DIGITS = 9
+# Name of the workflow that links execute. Workers of earlier releases do not know it and pass the run on.
+LINK = "tocsin.link"
 _OF_RUN = "partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at = %(at)s"
 # The columns that `id_of` and `parent_id_of` need next to those of the row `w`.
 # Index: workflows_pkey, jobs_pkey, workflow_links_run.

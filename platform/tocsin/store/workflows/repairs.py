@@ -25,8 +25,8 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.workflows import lookup, workflow_tasks
-from tocsin.store.workflows.messages import history, key_parameters, table_key
-from tocsin.store.workflows.sql import repair_policy
+from tocsin.store.workflows.messages import history, key_parameters, send, table_key
+from tocsin.store.workflows.sql import REPAIR_ITEM, repair_policy
 from tocsin.workflows.engine.identity import first_run_of
 from tocsin.workflows.engine.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of
 from tocsin.workflows.history.event_data import from_json
@@ -46,6 +46,7 @@ from tocsin.workflows.messages import listed_in
 from tocsin.workflows.values.exact_json import from_text, with_text
 
 _NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
+_IS_LINK = runs.c.own["task"]["workflow"]["name"].astext == lookup.LINK
 _INTERRUPTED = {
     "reason": Reason.CANCELLED.value,
     "error": "it was interrupted when its workflow ended and must not be repeated; it may have taken effect",
@@ -128,13 +129,15 @@ def end(conn: Connection, key: RunKey, reason: str) -> bool:
 
 def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     """End a workflow and store its script, unless it has one; return whether it has done any work."""
+    if conn.execute(select(runs.c.own).where(run_condition(key), _IS_LINK)).first():
+        return _stop_link(conn, key, reason)
     has_ended = end(conn, key, reason)
     inbox = select(workflow_inbox.c.item).where(table_key(workflow_inbox, key))
     if conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None:
         return True
     steps = _last_chapter(history(conn, key))
-    if not steps:  # a link has no inputs, and has done work if it has started its workflow
-        return lookup.linked_run(lookup.record_of(conn, key)) is not None
+    if not steps:
+        return False
     ending = next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
     requests, calls = _requests(steps, key)
     _follow_children(conn, key, requests.values())
@@ -171,6 +174,17 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
         or any(call.get("hasWork") for call in calls)
         or steps[0].input.kind is Kind.CONTINUED
     )
+
+
+def _stop_link(conn: Connection, link: RunKey, reason: str) -> bool:
+    """Ask a link to prepare its workflow, which may be in another shard; return whether it has started one."""
+    if lock(conn, link) not in (None, *FINAL):
+        # The workflow must not clean up for the end of its parent, because it may be continued.
+        columns = workflow_inbox.c
+        by_parent = (columns.kind == Kind.CANCEL.value, columns.item == "parent")
+        conn.execute(workflow_inbox.delete().where(table_key(workflow_inbox, link), *by_parent))
+        send(conn, link, Kind.CANCEL, REPAIR_ITEM, {"reason": reason})
+    return lookup.linked_run(lookup.record_of(conn, link)) is not None
 
 
 def deliver(conn: Connection, key: RunKey, events: Sequence[Event]) -> None:
