@@ -87,7 +87,7 @@ def test_page_shows_the_backlog_only_with_its_figures() -> None:
     without_backlog = {name: result for name, result in KEPT.items() if name != "backlog"}
     assert "backlog" not in page.text(without_backlog).lower()
     text = page.text(without_backlog | page.medians(lines))
-    assert "2.5 times as many workflows of one step as Absurd" in text
+    assert "2.5 times as fast as Absurd for workflows of one step" in text
     assert "| tocsin | 5,000/s | 500/s |\n| Absurd | 2,000/s | 200/s |\n| DBOS | 1,000/s | 100/s |" in text
 
 
