@@ -68,7 +68,7 @@ BEGIN
         continued := own #>> '{{task,workflow,runId}}';
         IF continued IS NOT NULL THEN
             earlier := workflow_of(part, substr(continued, 5, 32)::uuid, timestamptz 'epoch'
-                + (('x00' || right(continued, 14))::bit(64)::int8 || ' microseconds')::interval, at);
+                + ('x00' || right(continued, 14))::bit(64)::int8 * interval '1 microsecond', at);
         END IF;
         parent := workflow_of(part, (of_parent ->> 'job')::uuid, (of_parent ->> 'at')::timestamptz, at);
         IF parent.job_id IS NOT NULL THEN
