@@ -90,9 +90,14 @@ def test_repairs_wait_for_their_turn(tocsin: Deployment, policy: Any) -> None:
     assert tocsin.statuses("a") == ["succeeded"] * 5
 
 
-@pytest.mark.parametrize(("policy", "second"), [("skip", "skipped"), ("queue_one", "waiting")])
-def test_added_policy_counts_the_active_run(tocsin: Deployment, policy: str, second: str) -> None:
-    tocsin.job("a", HOURLY, "hang")
+@pytest.mark.parametrize(
+    ("policy", "second", "fields"),
+    [("skip", "skipped", {}), ("queue_one", "waiting", {}), ("queue_one", "waiting", {"task": WORKFLOW})],
+)
+def test_added_policy_counts_the_active_run(
+    tocsin: Deployment, policy: str, second: str, fields: Any
+) -> None:
+    tocsin.job("a", HOURLY, "hang", concurrency="allow", **fields)
     hours(tocsin, 1)
     edit(tocsin, "a", concurrency=policy)
     tocsin.at(START + HOUR)

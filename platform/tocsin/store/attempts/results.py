@@ -209,19 +209,22 @@ async def append(conn: Connection, results: Sequence[Result]) -> dict[RunKey, bo
 async def _finish(
     conn: Connection, results: Sequence[Result], late_blockers: list[RunKey]
 ) -> dict[RunKey, RunStatus]:
-    ended: dict[RunKey, RunStatus] = {}
+    stored: list[tuple[Result, RunStatus, bool]] = []
     if decided := [result for result in results if result.workflow_task]:
         endings = [result.ending for result in decided]
-        ended = await task_writes.store(conn, *_workflow_tasks(decided), endings, _common_arguments(decided))
+        rows = await task_writes.store(conn, *_workflow_tasks(decided), endings, _common_arguments(decided))
+        stored += [(decided[n - 1], STATUSES[status], has_policy) for n, status, has_policy in rows]
         if len(decided) < len(results):
             await conn.execute(CUSTOM_PLANS_SQL)
     for statement, arguments, batch in finish_statements(results):
         rows = await (await conn.execute(statement.encode(), arguments)).fetchall()
-        ended |= {batch[n - 1].lease.key: STATUSES[status] for n, status, _ in rows}
-        late_blockers += [
-            batch[n - 1].lease.key for n, _, counts in rows if counts and not batch[n - 1].blocks_others
-        ]
-    return ended
+        stored += [(batch[n - 1], STATUSES[status], has_policy) for n, status, has_policy in rows]
+    late_blockers += [
+        result.lease.key
+        for result, status, has_policy in stored
+        if has_policy and not result.blocks_others and status in FINAL
+    ]
+    return {result.lease.key: status for result, status, _ in stored}
 
 
 def finish_statements(results: Sequence[Result]) -> list[tuple[str, dict[str, Any], list[Result]]]:

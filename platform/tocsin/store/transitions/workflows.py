@@ -13,7 +13,7 @@ from tocsin.workflows.history.events import STOPPED
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own, r.own IS NULL AS is_top_level,
-           a.n, a.last_input, a.ending_input, a.ending, a.error, a.has_children, a.is_permanent, a.wait_state,
+           r.limited, a.n, a.last_input, a.ending_input, a.ending, a.error, a.has_children, a.is_permanent, a.wait_state,
            a.wake_at, a.was_at, a.forget, a.output, i.*, a.ending NOT IN ('keep', 'step') AND i.unheard AS stale,
            CASE WHEN r.cancel_requested THEN 'cancelled' WHEN a.ending = 'keep' THEN 'running'
                 WHEN a.ending = 'step' OR i.unheard THEN 'scheduled' ELSE a.ending END AS status
@@ -104,7 +104,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
       AND ON_DAYS(r.scheduled_at)
       AND (h.status <> 'running' OR (h.has_own IS NULL AND h.has_children))
 )
-SELECT n, status, stale, CASE WHEN status = 'scheduled' AND unread AND NOT paused THEN pg_notify('tocsin', '') END FROM held
+SELECT n, status, stale, limited AS has_overlap_policy,
+       CASE WHEN status = 'scheduled' AND unread AND NOT paused THEN pg_notify('tocsin', '') END FROM held
 """
 
 # Index: triggers_job, runs_pkey of the scheduled days. Cancels children whose ends their parent waits for, whatever their

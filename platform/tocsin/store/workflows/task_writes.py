@@ -12,7 +12,6 @@ from typing import Any
 
 from tocsin.clock import now, to_micros
 from tocsin.ids import RunKey, own_run, parse_run_id
-from tocsin.model.status import STATUSES, RunStatus
 from tocsin.store.shards.arrays import array, bytes_array, key_arguments, text_array, to_text
 from tocsin.store.shards.async_connections import Connection, execute_long
 from tocsin.store.shards.day_ranges import Days
@@ -31,12 +30,16 @@ async def store(
     workflow_tasks: Sequence[WorkflowTask],
     endings: Sequence[str],
     attempts: dict[str, Any],
-) -> dict[RunKey, RunStatus]:
-    """Store workflow tasks, and start the activities and children that they requested."""
+) -> list[tuple[int, str, bool]]:
+    """Store workflow tasks, and start the activities and children that they requested.
+
+    Returns for each stored task its position from 1, its run's status, and whether the run has an overlap policy.
+    """
     arguments = attempts | workflow_task_arguments(workflow_tasks)
     days = Days.of_keys(keys)
     cursor = await execute_long(conn, days.bind(workflows.STORE_TASKS), arguments)
-    stored = [row[:3] for row in await cursor.fetchall()]
+    rows = await cursor.fetchall()
+    stored = [row[:3] for row in rows]
     children = [
         (keys[n - 1], child)
         for n, status, is_stale in stored
@@ -55,7 +58,7 @@ async def store(
         for start in range(0, len(items), _CHUNK_ITEMS)
     ]:
         await streams.append(conn, chunks)
-    return {keys[n - 1]: STATUSES[status] for n, status, _ in stored}
+    return [(n, status, has_overlap_policy) for n, status, _, has_overlap_policy, _ in rows]
 
 
 async def append(
