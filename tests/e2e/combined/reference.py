@@ -73,6 +73,9 @@ class Job:
     def due(self, at):
         return at + self.delay(at, self.jitter)
 
+    def next_due(self, now):  # in a list
+        return [at for at in self.pending(now)[:1] if self.due(at) <= now]
+
     def gap(self, at):
         """Return the reason of a time's gap. A gap is a range, so it also covers times of a later schedule."""
         first = max([-NEVER, *(time for time in self.gaps if time <= at)])
@@ -112,7 +115,7 @@ class Job:
     def release_next(self, now):  # a requested run has the turn of its request
         waiting = sorted(self.counted("overlap"), key=lambda run: run.request if run.is_requested else (run.key,))
         for run in waiting[:1] if not self.counted(*ACTIVE) else ():
-            run.released = run.released or now
+            run.released = now if run.released is None else run.released
 
     def in_order(self):  # the run that continues a workflow has the time of its creation
         return sorted(self.runs.values(), key=lambda run: run.key)
@@ -232,10 +235,6 @@ class Model:
     def end(self, run, state, reason=None):
         run.last.state, run.last.reason, run.last.ended = state, reason, self.now
         run.job.release_next(self.now)
-        if state == "failed":
-            target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
-            reason = f"{'raised' if run.kind == 'workflow' else reason} {target}"
-            self.report_end(run, reason)
 
     def report_end(self, run, cause):
         self.report(run.job, f"backfill {cause}" if run.is_backfill else cause, run.at, self.now)
@@ -274,8 +273,12 @@ class Model:
         self.node()
         while self.work():
             self.node()
-        for run in self.runs("skipped"):  # not those that a backfill has repeated before the notifier looked
-            if run.last.ended == self.now and (run.last.is_notified or run.last.reason == "upstream"):
+        # Runs that a backfill has repeated before the notifier looked are not reported.
+        for run in (run for run in self.runs("skipped", "failed") if run.last.ended == self.now):
+            if run.state == "failed":
+                target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
+                self.report_end(run, f"{'raised' if run.kind == 'workflow' else run.last.reason} {target}")
+            elif run.last.is_notified or run.last.reason == "upstream":
                 self.report_end(run, run.last.reason)
         for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
             for at in {*job.gaps, *(at for at, run in job.runs.items() if run.fired)}:
@@ -326,14 +329,14 @@ class Model:
 
     def fire(self, job):
         """Fire the job's next time and its due runs; return whether there was anything."""
-        due = [run for run in job.in_order() if run.state in ("due", "permitted", "recalled") or run.released
-               or (run.state == "retry" and run.retry_at <= self.now)]
-        for run in (run for run in due if run.last.started == NEVER and vars(run).pop("recalled", 0) != self.now):
-            run.last.waits += [("overlap", run.released)] * bool(run.released) + [("late_node", self.now)]
+        due = [run for run in job.in_order() if run.state in ("due", "permitted", "recalled")
+               or run.released is not None or (run.state == "retry" and run.retry_at <= self.now)]
+        for run in (run for run in due if run.last.started == NEVER and vars(run).pop("recalled", None) != self.now):
+            run.last.waits += [("overlap", run.released)] * (run.released is not None) + [("late_node", self.now)]
         fresh = []
         certain = self.now - job.jitter  # every job with this jitter has to fire the times up to here
-        times = [at for at in job.calendar.times if job.cursor < at <= self.now]
-        for at in (pending := [at for at in job.pending(self.now)[:1] if job.due(at) <= self.now]):
+        for at in (pending := job.next_due(self.now)):
+            times = [time for time in job.calendar.times if job.cursor < time <= self.now]
             missed = [time for time in times if time <= certain] if certain - at > job.window else []
             missed = {"all": [], "latest": missed[:-1], "none": missed}[job.catch_up]
             missed = [time for time in missed if not any(at < closed < time for closed in job.calendar.moved)]
@@ -344,6 +347,7 @@ class Model:
                 job.gaps |= dict.fromkeys(missed, ("missed", self.now, None))
                 job.cursor = missed[-1]
                 self.report(job, "missed", missed[-1], missed[-1])
+                pending += job.next_due(self.now)  # a gap and the time after it are one decision
             else:
                 job.runs[at] = run = Run(job, at, self.now, fired=True)
                 run.last.state = "upstream" if job.after else "due"

@@ -450,6 +450,9 @@ class Sequence(RuleBasedStateMachine):
 
     def compare_notices(self) -> None:
         """Each key is opened once and closed at most once; an open one has a cause. Damping may hold a new one back."""
+        if self.tocsin.open_causes() - self._causes():
+            # Damping may have held the report of an ended problem until the last round. Its close follows.
+            self.tocsin.notify()
         assert self.tocsin.open_causes() <= self._causes()
 
     def _causes(self) -> set[str]:
