@@ -126,6 +126,26 @@ def test_held_run_stays_excused_when_it_is_cancelled(tocsin: Deployment, fields:
     assert (tocsin.statuses("sync"), tocsin.level("sync")) == (["cancelled"], [(0, 0, 1)])
 
 
+@pytest.mark.parametrize("fields", [{}, {"task": WORKFLOW}], ids=["http", "workflow"])
+@pytest.mark.parametrize(("hours", "breaches"), [(1, 0), (4, 1)], ids=["in_time", "late"])
+def test_cancelled_time_reaches_its_start_level_when_it_runs_again(
+    tocsin: Deployment, fields: Any, hours: int, breaches: int
+) -> None:
+    tocsin.job("sync", "0 2 * * *", serviceLevel={"startWithin": "3h"}, **fields)
+    tocsin.has_worker = False
+    tocsin.at(TWO + SECOND)
+    run = tocsin.run_id("sync", TWO)
+    tocsin.request("POST", f"/workflows/{run}/terminate" if fields else f"/runs/{run}/cancel")
+    tocsin.has_worker = True
+    tocsin.at(TWO + hours * HOUR)
+    tocsin.run_for("sync", TWO, again=True)
+    tocsin.settle()
+    tocsin.at(DEADLINE + 2 * HOUR)
+    assert tocsin.level("sync") == [(1, breaches, 0)]
+    recoveries = [datetime.fromisoformat(breach["recoveredAt"]) for breach in tocsin.breaches("sync")]
+    assert [time.replace(microsecond=0) for time in recoveries] == [TWO + hours * HOUR] * breaches
+
+
 def maintain(tocsin: Deployment, begin: datetime, end: datetime) -> None:
     for time, on in ((begin, True), (end, False)):
         tocsin.clock.set(time)

@@ -115,7 +115,8 @@ def _recover(conn: Connection, breaches: Sequence[Any], arguments: dict[str, Any
         times, at = row.times, row.at
         if row.repaired_at:
             chain = chains.get(key_at(breach.job_id, row.repaired_at), [])
-            times, at = 1, min((repair.succeeded_at for repair in chain if repair.succeeded_at), default=None)
+            moments = [run.started_at if breach.level == "start" else run.succeeded_at for run in chain]
+            times, at = 1, min(filter(None, moments), default=None)
         if at is not None:
             reached[breach] += times
             reached_at[breach] = max(at, reached_at.get(breach, at))

@@ -106,7 +106,7 @@ class Judge:
         return at + jitter if jitter else at
 
     def _run(self, run: Any, *, is_required: bool) -> Verdict:
-        is_settled = run.status == RunStatus.SUCCEEDED or run.level == "start"
+        is_settled = run.started_at is not None if run.level == "start" else run.status == RunStatus.SUCCEEDED
         repairs = () if is_settled else repairs_of(self._conn, run.job_id, run.first, run)
         account = account_of(run, self._due_at(run, run.first), self._now, repairs=repairs)
         deadline = account.due_at + run.within_us * _MICROSECOND

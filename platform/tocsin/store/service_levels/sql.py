@@ -126,7 +126,7 @@ SELECT o.n, t.* FROM unnest(%s::int2[], %s::uuid[], %s::text[], %s::timestamptz[
      WITH ORDINALITY AS o (partition_id, job_id, level, scheduled_at, last_at, n)
 CROSS JOIN LATERAL (
     SELECT count(at) AS times, max(at) AS at, min(r.created_at) AS created_at,
-           CASE WHEN at IS NULL AND o.level <> 'start' AND r.task_kind = 'workflow' AND r.status IN ('failed', 'cancelled')
+           CASE WHEN at IS NULL AND r.task_kind = 'workflow' AND r.status IN ('failed', 'cancelled')
                  AND NOT EXISTS (SELECT FROM dead_runs d WHERE d.partition_id = r.partition_id AND d.job_id = r.job_id
                                    AND d.scheduled_at = r.scheduled_at OFFSET 0) THEN r.scheduled_at END AS repaired_at
     FROM runs r, LATERAL (
