@@ -411,7 +411,7 @@ class Model:
             elif run.job.behaviour == "fail":
                 self.end(run, "failed", "http_status")
             elif run.job.behaviour == "flaky" and run.last.attempts == 1:
-                run.last.state, run.retry_at = "retry", self.now + RETRY
+                run.last.state, run.retry_at, run.continues = "retry", self.now + RETRY, False
             else:
                 self.end(run, "succeeded")
         return bool(ending or exhausted)
@@ -421,8 +421,8 @@ class Model:
         deadline, starts = job.due(at) + LEVELS[level], job.runs[at].all if at in job.runs else []
         reason, recorded, calendar = job.gaps.get(at, (None, at, None))
         is_lost = calendar and self.is_lost(job, at) and calendar.moved[at] not in job.gaps
-        if reason in ("paused", "excluded") and not is_lost:
-            return None
+        if reason in ("paused", "excluded"):  # maintenance does not excuse a day that was shifted into the past
+            return False if is_lost else None
         successes = [start.ended for start in starts if start.state == "succeeded"]
         if min([NEVER, *(successes if level == "succeed" else (start.started for start in starts))]) <= deadline:
             return True
