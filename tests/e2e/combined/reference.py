@@ -124,6 +124,7 @@ class Job:
 class Model:
     def __init__(self, now):
         self.now, self.jobs, self.windows, self.calls, self.incidents = now, {}, [], [], {}
+        self.looks = []  # times at which the service levels were checked
         self.has_worker, self.halted, self.permit, self.requests = True, False, None, (now, 0)
 
     def runs(self, *states):
@@ -280,6 +281,7 @@ class Model:
                 self.report_end(run, f"{'raised' if run.kind == 'workflow' else run.last.reason} {target}")
             elif run.last.is_notified or run.last.reason == "upstream":
                 self.report_end(run, run.last.reason)
+        self.looks.append(self.now)
         for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
             for at in {*job.gaps, *(at for at, run in job.runs.items() if run.fired)}:
                 due = [level for level, span in LEVELS.items() if at + span + job.jitter <= self.now]
@@ -421,8 +423,10 @@ class Model:
         deadline, starts = job.due(at) + LEVELS[level], job.runs[at].all if at in job.runs else []
         reason, recorded, calendar = job.gaps.get(at, (None, at, None))
         is_lost = calendar and self.is_lost(job, at) and calendar.moved[at] not in job.gaps
-        if reason in ("paused", "excluded"):  # maintenance does not excuse a day that was shifted into the past
-            return False if is_lost else None
+        if reason in ("paused", "excluded") and not is_lost:
+            return None
+        if is_lost and not any(at + LEVELS[level] + job.jitter <= look < recorded for look in self.looks):
+            return False  # maintenance excuses a lost day only if the check finds its time still pending
         successes = [start.ended for start in starts if start.state == "succeeded"]
         if min([NEVER, *(successes if level == "succeed" else (start.started for start in starts))]) <= deadline:
             return True
