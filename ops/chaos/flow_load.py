@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from datetime import timedelta
 from typing import Any
 
 from chaos.cluster import Cluster
@@ -25,9 +24,7 @@ def start(cluster: Cluster, workflows: dict[str, dict[str, Any]]) -> None:
         transactions.at(
             shards,
             partition_of_name("default", name),
-            lambda conn, _, doc=doc: starting.start(  # type: ignore[misc]
-                conn, doc, "default", starting.IdPolicy(), timedelta(days=30)
-            ),
+            lambda conn, _, doc=doc: starting.start(conn, doc, "default", starting.IdPolicy()),  # type: ignore[misc]
         )
 
 
