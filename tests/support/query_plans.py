@@ -26,3 +26,8 @@ def generic(statement: str) -> str:
         return f"${names.index(name) + 1}{TYPES.get(name, '')}"
 
     return re.sub(r"%(?:\((\w+)\))?s", number, statement)
+
+
+def compared_in_vain(plan: dict[str, Any]) -> int:
+    """Count the pairs of rows that a join compared and discarded."""
+    return sum(n.get("Rows Removed by Join Filter", 0) * n["Actual Loops"] for n in nodes(plan))

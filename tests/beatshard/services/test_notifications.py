@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import secrets
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, time, timedelta
@@ -18,6 +19,7 @@ from tests.support.builder import TASK
 from tests.support.driven_clock import driven_clock
 from tests.support.mail import MailServer
 from tests.support.notified_team import Team
+from tests.support.query_plans import compared_in_vain
 from tests.support.run_states import set_status
 from tocsin import clock
 from tocsin.clock import to_micros
@@ -380,12 +382,13 @@ def test_notice_of_the_previous_release_is_closed(team: Team, job: UUID) -> None
     assert (closed["key"], closed["action"], closed["count"]) == (opened["key"], "close", 1)
 
 
-@pytest.mark.slow
-def test_ten_thousand_failures_are_one_message_for_each_cause(team: Team) -> None:
+def fail_many_jobs(team: Team, *, jobs_per_host: int) -> None:
+    """Store ten failed runs for each job of two hosts."""
     team.channel()
     for host, task in (("a", TASK), ("b", OTHER)):
         template = team.create(f"{host}-0", notify="alerts", task=task)
-        copies = {f"{host}-{n}": new_job_id("default", f"{host}-{n}", team.clock.now) for n in range(1, 500)}
+        names = [f"{host}-{n}" for n in range(1, jobs_per_host)]
+        copies = {name: new_job_id("default", name, team.clock.now) for name in names}
         team.db.execute(
             "INSERT INTO jobs (partition_id, job_id, namespace, name, owner, definition, extras, task_kind, tier,"
             " timeout_us, overlap, max_running, queue_limit) SELECT k.partition_id, k.job_id, namespace, k.name,"
@@ -400,6 +403,28 @@ def test_ten_thousand_failures_are_one_message_for_each_cause(team: Team) -> Non
         " 'timeout', clock_timestamp() FROM jobs, generate_series(1, 10) WHERE task_kind = 'http';"
         "INSERT INTO dead_runs SELECT partition_id, job_id, scheduled_at, finished_at FROM runs"
     )
+
+
+def test_round_joins_each_event_once_without_statistics(team: Team) -> None:
+    """A round that compares each event with each job of the team ends in the statement's timeout."""
+    team.db.execute("ALTER TABLE jobs SET (autovacuum_enabled = false)")
+    fail_many_jobs(team, jobs_per_host=20)
+    conn, plans = team.notifier._connection(team.loop.shard), []
+    conn.add_notice_handler(
+        lambda notice: plans.append(json.loads(notice.message_primary.partition("plan:")[2]))
+    )
+    conn.execute(
+        "LOAD 'auto_explain'; SET auto_explain.log_min_duration = 0; SET auto_explain.log_analyze = on;"
+        " SET auto_explain.log_format = json; SET auto_explain.log_level = notice"
+    )
+    assert len(team.wait(40)) == 2
+    assert any("records" in plan["Query Text"] for plan in plans)
+    assert [plan["Query Text"] for plan in plans if compared_in_vain(plan["Plan"]) > 40] == []
+
+
+@pytest.mark.slow
+def test_ten_thousand_failures_are_one_message_for_each_cause(team: Team) -> None:
+    fail_many_jobs(team, jobs_per_host=500)
     assert sorted((body["title"], body["count"], len(body["jobs"])) for body in team.wait(40)) == [
         ("Failed: 500 jobs (timeout 127.0.0.1:1)", 5000, 20),
         ("Failed: 500 jobs (timeout other.example.com)", 5000, 20),

@@ -13,7 +13,7 @@ from beatshard.firing import shard_loop
 from beatshard.services.periodic_service import KEY_LOOKUPS
 from tests.support.builder import Bench
 from tests.support.databases import scalar
-from tests.support.query_plans import generic, nodes
+from tests.support.query_plans import compared_in_vain, generic, nodes
 from tests.support.table import Table
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
@@ -32,11 +32,6 @@ from tocsin.store.workflows import sql as workflow_sql
 
 DUE = 300
 NODE_SESSION = settings_sql(shard_loop._SESSION, local=False)
-
-
-def compared_in_vain(plan: dict[str, Any]) -> int:
-    """Count the pairs of rows that a join compared and discarded."""
-    return sum(n.get("Rows Removed by Join Filter", 0) * n["Actual Loops"] for n in nodes(plan))
 
 
 @pytest.mark.slow

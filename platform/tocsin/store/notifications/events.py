@@ -105,7 +105,7 @@ _RUN_RECORDS = f"""
 # A breach says less than the failure that caused it.
 _LATEST = "ORDER BY e.kind = 'breach', coalesce(e.stands_for, e.scheduled_at) DESC"
 # Index: jobs_pkey. Cost: the events of the batch. Channel and cause become part of an index, so their lengths are
-# limited.
+# limited. OFFSET 0 keeps the planner from reading all jobs of the team for each event.
 _EVENTS = f"""
 WITH records (partition_id, job_id, scheduled_at, stands_for, since, topic, kind, reason, error, count, level)
 AS MATERIALIZED (RECORDS)
@@ -121,7 +121,7 @@ SELECT channel, left(concat_ws(' ', CASE WHEN e.kind = 'backfill' THEN e.kind EN
        bool_or(e.kind NOT IN ('pause', 'no_worker', 'stuck')
                AND (e.kind <> 'failure' OR j.paused AND e.since > j.updated_at)) AS is_lasting
 FROM records e
-JOIN jobs j ON j.partition_id = e.partition_id AND j.job_id = e.job_id
+CROSS JOIN LATERAL (SELECT * FROM jobs WHERE partition_id = e.partition_id AND job_id = e.job_id OFFSET 0) j
 CROSS JOIN LATERAL (SELECT DISTINCT jsonb_array_elements_text(j.extras #> '{{notify,to}}')) AS c (channel)
 WHERE j.namespace = %(team)s AND j.extras ? 'notify' AND j.deleted_at IS NULL
   AND j.extras #> '{{notify,on}}' ? e.topic AND length(channel) <= 128

@@ -93,14 +93,18 @@ SELECT job_id, channel, cause, namespace, since, scheduled_at,
 FROM notice_jobs WHERE look_at <= (SELECT clock_timestamp()) AND (partition_id = ANY(%s)) IS TRUE
 ORDER BY look_at LIMIT %s
 """
-# A job is looked at again after a tenth of the time since its event, and after a minute at most.
+# Index: notice_jobs_pkey. A job is looked at again after a tenth of the time since its event, and after a minute at
+# most.
 _LOOKED = """
 UPDATE notice_jobs n SET close_reason = k.reason, look_at = CASE WHEN k.reason IS NULL THEN
     %(now)s + greatest(interval '10 seconds', least(interval '1 minute', (%(now)s - n.since) / 10)) END
 FROM unnest(%(channels)s::text[], %(causes)s::text[], %(jobs)s::uuid[], %(since)s::timestamptz[], %(reasons)s::text[])
      AS k (channel, cause, job_id, since, reason)
-WHERE n.partition_id = %(home)s AND n.namespace = %(team)s AND n.channel = k.channel AND n.cause = k.cause
-  AND n.job_id = k.job_id AND n.since = k.since
+CROSS JOIN LATERAL (
+    SELECT ctid FROM notice_jobs WHERE partition_id = %(home)s AND namespace = %(team)s AND channel = k.channel
+      AND cause = k.cause AND job_id = k.job_id AND since = k.since FOR NO KEY UPDATE
+) locked
+WHERE n.ctid = locked.ctid
 """
 _END = """
 UPDATE notices n SET ended_at = %(now)s, changed_at = %(now)s, next_at = %(now)s

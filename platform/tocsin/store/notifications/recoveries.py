@@ -23,7 +23,9 @@ _JOBS = """
 SELECT j.job_id IS NULL AS is_deleted, j.paused,
        coalesce(j.extras #> '{notify,to}' ? k.channel, false) AS is_subscribed
 FROM unnest(%s::int2[], %s::uuid[], %s::text[]) WITH ORDINALITY AS k (partition_id, job_id, channel, n)
-LEFT JOIN jobs j ON j.partition_id = k.partition_id AND j.job_id = k.job_id AND j.deleted_at IS NULL
+LEFT JOIN LATERAL (
+    SELECT * FROM jobs WHERE partition_id = k.partition_id AND job_id = k.job_id OFFSET 0
+) j ON j.deleted_at IS NULL
 ORDER BY k.n
 """
 # Index: dead_runs_pkey. The failures from each event on, which include those of its repairs.
