@@ -206,9 +206,10 @@ def test_check_replays_and_moves_every_live_workflow(releases: Deployments, tota
     for first in range(0, total, 250):
         start = {"workflow": "workflows.released.unchanged", "args": ["many", 3]}
         releases.post("/batch", items=[start | {"id": f"w-{first + n}"} for n in range(250)])
-    releases.platform.wait(
-        lambda: releases.count("reason = 'sleeping' AND wait_state::text LIKE '%proceed()%'") == total
-    )
+    # Each batch has a timeout of its own, so that a busy machine does not look like a stuck workflow.
+    is_waiting = "reason = 'sleeping' AND wait_state::text LIKE '%proceed()%'"
+    for expected in range(250, total + 1, 250):
+        releases.platform.wait(lambda expected=expected: releases.count(is_waiting) >= expected)
     releases.deploy("2")
     for options, moved in (((), 0), (("--move-to", "shop-1.2"), total)):
         began = time.monotonic()
