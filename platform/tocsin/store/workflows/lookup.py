@@ -54,13 +54,15 @@ WHERE partition_id = %(partition)s AND job_id = %(job)s AND scheduled_at > %(at)
   AND NOT EXISTS (SELECT FROM run WHERE replaced_by_at IS NULL)
 ORDER BY scheduled_at DESC LIMIT 1
 """
-# Index: workflows_pkey, workflows_children. The parent may have started the child before it was reset.
+# Index: workflows_pkey, workflows_children. The parent may have started the child before it was reset. Among
+# the children since the last reset, an ID takes precedence over a number.
 _CHILD = f"""
 SELECT w.job_id, w.scheduled_at FROM (SELECT * FROM workflows WHERE {_OF_RUN}) parent, LATERAL (
     SELECT * FROM workflows w
     WHERE w.parent_lineage = parent.lineage AND "right"(w.path, 200) = "right"(parent.path || '/' || %(name)s, 200)
       AND w.path = parent.path || '/' || %(name)s AND w.root_at <= parent.root_at OFFSET 0) w
-ORDER BY w.scheduled_at = %(numbered_at)s IS TRUE, w.root_at DESC, w.started_at DESC, w.scheduled_at DESC LIMIT 1
+ORDER BY w.root_at DESC, w.started_at < parent.started_at, w.scheduled_at = %(numbered_at)s IS TRUE,
+         w.started_at DESC, w.scheduled_at DESC LIMIT 1
 """
 # Index: workflows_pkey. Cost: the earlier runs of the job.
 _BEFORE_RESET = f"""

@@ -88,7 +88,12 @@ def _compare(old: httpx.Client, new: httpx.Client) -> None:
         assert _listed(new, status=status) == _listed(old, status=status), status
     assert new.get("/workflow-counts").json()["failed"] == old.get("/workflow-counts").json()["failed"]
     for run, (workflow_id, *_) in (_listed(new) | live).items():
-        assert new.get(f"/workflows/{quote(workflow_id, safe='')}").json()["runId"] == run
+        path = f"/workflows/{quote(workflow_id, safe='')}"
+        if (selected := new.get(path).json()["runId"]) != run:
+            # A child that was reset can start its own child again. In both releases the ID selects the newer one.
+            assert workflow_id.count("/") > 1, workflow_id
+            assert selected == old.get(path).json()["runId"]
+            assert key_from(selected).scheduled_at > key_from(run).scheduled_at
         assert _listed(new, parent=run).keys() == _listed(old, parent=run).keys()
 
 
