@@ -1,4 +1,4 @@
-"""The ID of a child selects the child of its parent's newest run."""
+"""Selection of child workflows by their IDs and numbers."""
 
 from __future__ import annotations
 
@@ -21,3 +21,9 @@ def test_number_selects_the_child_that_was_started_after_a_reset(api: Api, paren
         parent = key_from(api.http.post(f"/workflows/{parent}/reset", json={}).json()["runId"])
         (newest,) = world.request(parent, child(), first=5)
         assert api.http.get(f"/workflows/{parent_id}%2F5").json()["runId"] == str(newest)
+
+
+def test_id_of_a_child_takes_precedence_over_a_number(api: Api) -> None:
+    world = Workflows(api)
+    named, _ = world.request(world.start("order"), child(id="2"), child())
+    assert api.http.get("/workflows/order%2F2").json()["runId"] == str(named)
