@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tocsin.workflows.errors import ActivityError as ActivityError
     from tocsin.workflows.errors import PermanentError as PermanentError
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 if not os.path.exists(os.path.join(os.path.dirname(__file__), "store", "__init__.py")):
     from tocsin.client_package import MissingModuleFinder

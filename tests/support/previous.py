@@ -14,7 +14,8 @@ from tests.support.tools import cached
 
 _ARCHIVES = DATA / "previous"
 _ROOTS = ("platform", "beatshard", "tasks", "track", "api", "cli")
-RELEASES = ("a8a4806", "4ec3814", "24274eb", "783d629a", "f47f598e", "00d21a86")  # commits, the oldest first
+# Commits, the oldest first.
+RELEASES = ("a8a4806", "4ec3814", "24274eb", "783d629a", "f47f598e", "00d21a86", "7b7bb463")
 THIS_RELEASE = {"PYTHONPATH": ""}
 
 
