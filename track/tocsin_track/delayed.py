@@ -3,8 +3,6 @@
 Celery builds, routes and serializes the message as usual; only its destination changes. A parked message is one line
 of JSON, the envelope, followed by the task's body. `beatshard/delayed/envelope.py` reads it.
 
-Needs Celery and the standard library only. `tocsin_tasks.celery_tasks.delayed` is a link to this file.
-
 Weakness: the hook wraps `Celery.send_task`, `app.amqp.send_task_message` and `Control.broadcast`, since Celery has no
 signal that can change the destination of a message.
 """

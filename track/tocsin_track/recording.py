@@ -4,8 +4,6 @@ Celery builds, routes and serializes each message as usual, with the app's signa
 context. While a recording is on, the messages are kept instead of published. So are the parts of chords, which the
 workflow counts in place of the result backend. `celery_canvas/canvas_execution` reads a recording.
 
-Needs Celery and the standard library only. `tocsin_tasks.celery_tasks.recording` is a link to this file.
-
 Weakness: Celery has no signal that can change the destination of a message or the counting of a chord, so the hook
 wraps `Celery.send_task` and methods of the result backend.
 """
@@ -13,6 +11,7 @@ wraps `Celery.send_task` and methods of the result backend.
 from __future__ import annotations
 
 import json
+import re
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial, wraps
+from inspect import unwrap
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -33,6 +33,7 @@ from kombu.utils.encoding import ensure_bytes
 from kombu.utils.json import dumps as dump_json
 
 from .delayed import CALL_OPTIONS, SEND_TASK_PARAMETERS, DelayingRouter, eta_header, utc
+from .headers import BROKER_HEADER
 
 Payload = list[Any]  # content type, content encoding, and the text or {"base64": …}
 MAX_PLAIN_BYTES = 32_768  # larger documents are compressed: the messages of a group repeat most of their text
@@ -92,6 +93,7 @@ class Recording:
         headers, serializer, exchange = options["headers"], options.pop("serializer"), options["exchange"]
         options["exchange"] = getattr(exchange, "name", exchange)
         options["declare"] = [entity.as_dict(recurse=True) for entity in options["declare"] or ()]
+        options["headers"] = {**headers, BROKER_HEADER: broker_address(app)}
         message = {
             "name": headers["task"],
             "id": str(headers["id"]),
@@ -175,6 +177,13 @@ def name_of(app: Any) -> str | None:
     return (app.main or "celery") if getattr(app, "_tocsin_tracker", None) else None
 
 
+def broker_address(app: Any) -> str:
+    """Return the URLs of an app's broker without credentials, and the options that separate its users, as JSON."""
+    urls, options = app.conf.broker_write_url or app.conf.broker_url or "amqp://", app.conf.broker_transport_options
+    urls = [re.sub("//.*@", "//", url).partition("?")[0] for url in (urls.split(";") if isinstance(urls, str) else urls)]
+    return json.dumps([urls, {name: options[name] for name in ("global_keyprefix", "master_name") if name in (options or ())}])
+
+
 def task_ids(result: Any) -> Any:
     """Return the ID of a result, or for a group the list of those of its members."""
     if isinstance(result, GroupResult):
@@ -205,7 +214,8 @@ def unpack(payload: Payload, app: Any) -> Any:
 def replace_method(owner: Any, name: str, replacement: Callable[..., Any]) -> None:
     """Replace a function of Celery, once. `replacement` receives the original function and the arguments."""
     original = getattr(owner, name)
-    if original in _replacements:
+    # Another library, or the hook of another package, may have wrapped the replacement.
+    if unwrap(original, stop=_replacements.__contains__) in _replacements:
         return
 
     @wraps(original)

@@ -7,29 +7,31 @@ An attempt that fails only stores its own state, because another attempt may suc
 sends FAILURE_TASK, in which Celery fails the rest of the canvas and calls the errbacks. When all members of a chord
 have ended, it sends CHORD_TASK. Both have the queue and the headers of the task before them, and so its context.
 
-Needs Celery and the standard library only. `tocsin_tasks.celery_tasks.steps` is a link to this file.
+If the report of a success is lost, tocsin sends the task's message again under the name RESULT_TASK. That task returns
+the result from the result backend, and Celery continues the canvas with it.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any
+from uuid import NAMESPACE_URL, uuid5
 from weakref import WeakSet
 
 from celery import states
 from celery.app.task import Context
 from celery.app.trace import task_has_custom
-from celery.exceptions import ChordError
+from celery.exceptions import ChordError, Retry
 from kombu.exceptions import EncodeError
 from kombu.utils.json import loads as load_json
 
+from .headers import attempt_of
 from .recording import Payload, Recording, current, install_in_backend, pack, replace_method, unpack
 
-ATTEMPT_HEADER = "tocsin-attempt"
-FAILURE_TASK, CHORD_TASK = "tocsin.failure", "tocsin.chord"
+FAILURE_TASK, CHORD_TASK, RESULT_TASK = "tocsin.failure", "tocsin.chord", "tocsin.result"
+ERRBACK_TASK = "tocsin.errbacks"  # for the canvases of 0.4.0
 
 _prepared: WeakSet[Any] = WeakSet()
 _is_in_task: ContextVar[bool] = ContextVar("tocsin_is_in_task", default=False)
@@ -45,16 +47,9 @@ class Step(Recording):
         self.is_replaced = False
 
 
-def attempt_of(task_id: Any, headers: Any) -> dict[str, Any] | None:
-    """Return what tocsin has told this task about its attempt; None also if the header is that of another task."""
-    text = (headers or {}).get(ATTEMPT_HEADER)
-    attempt: dict[str, Any] = json.loads(text) if isinstance(text, str) else {}
-    return attempt if attempt and attempt["taskId"] == str(task_id) else None
-
-
-def is_step(task_id: Any, headers: Any) -> bool:
-    """Return whether a workflow continues the canvas of this task."""
-    return "step" in (attempt_of(task_id, headers) or {})
+def _is_step(request: Any) -> bool:
+    attempt = attempt_of(request)
+    return attempt is not None and attempt.is_step
 
 
 def prepare(task: Any) -> None:
@@ -68,6 +63,7 @@ def prepare(task: Any) -> None:
         task.run = _as_body(task, task.run)
     task.on_replace = partial(_replace, task, task.on_replace)
     task.add_to_chord = partial(_add_to_chord, task.add_to_chord)
+    task.retry = partial(_retry, task, task.retry)
     backend = type(task.backend)
     install_in_backend(task.backend)
     replace_method(backend, "mark_as_done", _mark_as_done)
@@ -75,10 +71,16 @@ def prepare(task: Any) -> None:
     replace_method(backend, "mark_as_revoked", partial(_mark_attempt, 3))
 
 
-def add_tasks(app: Any) -> None:
-    """Add the tasks through which a workflow lets Celery continue a canvas."""
-    for name, function in ((FAILURE_TASK, _fail_followers), (CHORD_TASK, _continue_chord)):
-        app.task(name=name, bind=True, shared=False, ignore_result=True, lazy=False)(function)
+def add_tasks(app: Any) -> list[Any]:
+    """Add the tasks through which a workflow lets Celery continue a canvas, and return them."""
+    functions = {
+        FAILURE_TASK: _fail_followers,
+        CHORD_TASK: _continue_chord,
+        RESULT_TASK: _read_result,
+        ERRBACK_TASK: _call_errbacks,
+    }
+    options = {"bind": True, "shared": False, "ignore_result": True, "lazy": False}
+    return [app.task(name=name, **options)(function) for name, function in functions.items()]
 
 
 def _as_body(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -86,22 +88,43 @@ def _as_body(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
     def body(*args: Any, **kwargs: Any) -> Any:
         if not isinstance(step := current.get(), Step):
             return function(*args, **kwargs)
-        token = _is_in_task.set(True)
+        followers, token = _followers(task.request), _is_in_task.set(True)
         try:
             with step.switched(False):
                 result = function(*args, **kwargs)
         finally:
             _is_in_task.reset(token)
         if step.task is task and not _is_in_task.get():
+            is_stored = not (task.ignore_result and task.request.ignore_result) and task.backend.persistent
+            if is_stored and (step.messages or followers != _followers(task.request)):
+                task.backend.store_result(change_marker(task.request.id), None, states.SUCCESS)
             step.is_on, step.is_last = True, not task.request.chain
         return result
 
     return body
 
 
+def change_marker(task_id: str) -> str:
+    """Return the ID of the result which shows that a task has changed its canvas, so RESULT_TASK cannot replace it."""
+    return str(uuid5(NAMESPACE_URL, f"tocsin.changed/{task_id}"))
+
+
+def _followers(request: Any) -> list[list[int]]:
+    return [list(map(id, signatures or ())) for signatures in (request.chain, request.callbacks)]
+
+
+def _retry(task: Any, retry: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    try:
+        return retry(*args, **options)
+    except Exception as error:  # without retries left, Celery raises the task's own exception
+        if not isinstance(error, Retry) and (attempt := attempt_of(task.request)):
+            attempt.has_used_retries = True
+        raise
+
+
 def _step_of(request: Any) -> Step | None:
     step = current.get()
-    return step if isinstance(step, Step) and is_step(request.id, request.headers) else None
+    return step if isinstance(step, Step) and _is_step(request) else None
 
 
 def _replace(task: Any, on_replace: Callable[..., Any], signature: Any) -> Any:
@@ -153,7 +176,7 @@ def _packed_result(task: Any, result: Any) -> Payload:
 def _mark_attempt(place: int, original: Callable[..., Any], *args: Any, **options: Any) -> Any:
     """Store the end of an attempt without its effect on the canvas. `place` is the position of `request`."""
     request = args[place] if len(args) > place else options.get("request")
-    if not is_step(getattr(request, "id", None), getattr(request, "headers", None)):
+    if not _is_step(request):
         return original(*args, **options)
     if (step := current.get()) is not None:
         step.is_on = False
@@ -201,6 +224,23 @@ def _continue_chord(task: Any, body: Payload, parts: list[dict[str, Any]], nesti
             raise ChordError(f"Dependency {failed['id']} raised {cause!r}") from cause
         except ChordError as error:  # the backend reads the exception that is being handled
             task.backend.chord_error_from_stack(signature, error)
+
+
+def _read_result(_task: Any, *_: Any, **__: Any) -> Any:
+    """Return the stored result of the task whose message this one has."""
+    stored = _task.backend.get_task_meta(_task.request.id, cache=False)
+    if stored["status"] != states.SUCCESS:
+        raise LookupError("the task has succeeded, but the result backend no longer has its result")
+    return stored["result"]
+
+
+def _call_errbacks(
+    task: Any, request: dict[str, Any], exception: dict[str, Any], traceback: str | None
+) -> None:
+    """Call the errbacks of a failed task as Celery does."""
+    context = Context(request, id=request["id"] or task.request.id, delivery_info=task.request.delivery_info)
+    error = task.backend.exception_to_python(exception)
+    task.backend.mark_as_failure(context.id, error, traceback, request=context, store_result=False)
 
 
 def _nested(ids: Any, results: dict[str, Any]) -> Any:

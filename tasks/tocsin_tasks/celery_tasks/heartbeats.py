@@ -1,0 +1,1 @@
+../../../track/tocsin_track/heartbeats.py
