@@ -114,7 +114,7 @@ class Check:
             return self._reject(item, f"release {self.target} has no worker in the pool {item['pool']}.")
         events = item["events"]
         openings = [event["data"] for event in events if event["kind"] in (Kind.STARTED, Kind.CONTINUED)]
-        values = openings[-1] if openings else item.get("arguments")  # a server of 0.4.0 sends none
+        values = openings[-1] if openings else item["arguments"]
         if values and (cause := _misfit(_function(item), values, is_new=len(events) < 2)):
             return self._reject(item, cause)
         try:

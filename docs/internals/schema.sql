@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0068. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0069. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -181,8 +181,6 @@ CREATE TABLE runs (
     sent_token uuid,  -- token of the last expired lease, valid until the target reports with any token
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
--- Read by API processes of 0.4.0.
-CREATE INDEX runs_children ON runs (created_at, job_id, scheduled_at) WHERE task_kind = 'workflow' AND origin = 'workflow';
 -- For store/schema/kept_runs.py (LATE, _IN_RETENTION).
 CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) > '01:00:00'::interval;
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
@@ -225,7 +223,6 @@ CREATE TRIGGER copy_delete AFTER DELETE ON runs FOR EACH ROW WHEN (old.finished_
 CREATE TRIGGER copy_insert AFTER INSERT ON runs FOR EACH ROW WHEN (new.finished_at IS NULL AND new.scheduled_at < copy_horizon()) EXECUTE FUNCTION copy_live_run();
 CREATE TRIGGER copy_update AFTER UPDATE ON runs FOR EACH ROW WHEN (new.scheduled_at < copy_horizon() AND (old.finished_at IS NULL OR new.finished_at IS NULL)) EXECUTE FUNCTION copy_live_run();
 CREATE TRIGGER own_run_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.own ? 'of' AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION own_run_ended();
-CREATE TRIGGER previous_release AFTER UPDATE ON runs FOR EACH ROW WHEN (new.suspension IS DISTINCT FROM CASE WHEN new.status = 'running' AND starts_with(new.lease_owner, 'callback:') THEN 'callback' WHEN new.reason = 'handed_over' AND new.finished_at IS NULL THEN CASE new.error WHEN 'its workflow is paused' THEN 'pause' WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' ELSE NULL END ELSE NULL END) EXECUTE FUNCTION suspension_from_previous_release();
 CREATE TRIGGER record_event AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN (new.status = 'skipped' AND (new.reason = 'upstream' OR new.reason = 'replaced' AND new.attempt = 1)) EXECUTE FUNCTION record_job_event('skip');
 CREATE TRIGGER record_output AFTER UPDATE OF finished_at ON runs FOR EACH ROW WHEN ((new.task_kind = ANY (ARRAY['command', 'docker', 'kubernetes'])) AND new.status = 'succeeded' AND new.own IS NULL) EXECUTE FUNCTION record_output_event();
 CREATE TRIGGER workflow_ended AFTER UPDATE OF status ON runs FOR EACH ROW WHEN (new.has_own AND (new.status = ANY (ARRAY['succeeded', 'failed', 'cancelled'])) AND old.status <> new.status) EXECUTE FUNCTION workflow_ended();
@@ -359,8 +356,6 @@ CREATE TABLE workflow_jobs (
 CREATE INDEX workflow_jobs_age ON workflow_jobs (created_at) WHERE sort <> 'job';
 -- For store/workflows/release_needs.py (_JOBS).
 CREATE INDEX workflow_jobs_declared ON workflow_jobs (job_id) WHERE sort = 'job';
--- Read by API processes of 0.4.0.
-CREATE INDEX workflow_jobs_newest ON workflow_jobs (created_at, job_id) WHERE sort <> 'hidden';
 
 -- Identity of each run of a workflow, however it was started; written by triggers.
 CREATE TABLE workflows (
@@ -1215,20 +1210,6 @@ AS $function$
             AND r.scheduled_at = t.scheduled_at AND r.scheduled_at BETWEEN low AND high) = 'pause';
         PERFORM pg_notify('tocsin', part::text);
     END $function$;
-
-CREATE FUNCTION suspension_from_previous_release()
- RETURNS trigger
- LANGUAGE plpgsql
- SET plan_cache_mode TO 'force_custom_plan'
-AS $function$
-BEGIN
-    UPDATE runs SET suspension = CASE WHEN status = 'running' AND starts_with(lease_owner, 'callback:') THEN 'callback'
-    WHEN reason = 'handed_over' AND finished_at IS NULL THEN CASE error
-        WHEN 'its workflow is paused' THEN 'pause'
-        WHEN 'the worker was stopped; another one resumes the attempt' THEN 'deployment' END END
-    WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND scheduled_at = NEW.scheduled_at;
-    RETURN NULL;
-END $function$;
 
 CREATE FUNCTION tell_workflow(part smallint, job uuid, nominal timestamp with time zone, what text, number text, about jsonb)
  RETURNS boolean

@@ -107,8 +107,7 @@ def test_no_run_starts_early(platform, receiver, worker) -> None:
     platform.worker(**fast_clock if worker == "fast clock" else previous.unpack())
     job = platform.create("often", f"{receiver.url}/ok", schedule={"every": "2s"})
     is_prepared = "SELECT count(*) FROM runs WHERE started_at = created_at"
-    is_announced = "SELECT count(*) FROM next_times"
-    eventually(lambda: count(platform, is_prepared if worker == "fast clock" else is_announced))
+    eventually(lambda: count(platform, is_prepared))
     receiver.wait_for_more(1)
     runs = platform.quiet(job)
     assert {(run["status"], run["attempt"]) for run in runs} == {("succeeded", 1)}

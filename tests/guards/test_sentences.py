@@ -7,7 +7,6 @@ import re
 
 from tests.guards.sources import PACKAGES, all_modules, nodes_of, shown
 from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE, NOT_SENT
-from tocsin.store import earlier_releases
 
 _SENTENCE = re.compile(r"[A-Za-z]+ [A-Za-z]")
 # Errors of other programs that have no code of their own, and a command.
@@ -46,10 +45,6 @@ def test_guard_detects_a_sentence() -> None:
 
 def test_sentences_that_identify_stored_rows_are_unchanged() -> None:
     """Released versions have written them without a code, and still write them during an upgrade."""
-    assert earlier_releases.SUSPENSION_ERRORS == {
-        "pause": "its workflow is paused",
-        "deployment": "the worker was stopped; another one resumes the attempt",
-    }
     assert NOT_SENT == "not sent: "
     assert (
         MISSED_IN_OUTAGE

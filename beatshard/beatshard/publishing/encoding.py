@@ -84,7 +84,7 @@ def body(run: QueuedRun) -> list[Any]:
 
 
 def _keywords(run: QueuedRun) -> dict[str, Any]:
-    """Return the announcement. Workers of 0.4.0 ignore it, and find no run to claim."""
+    """Return the announcement."""
     if run.announcement is None:
         return {}
     return {"notBefore": run.announcement.not_before, "runs": run.announcement.run_ids}

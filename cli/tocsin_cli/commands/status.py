@@ -56,8 +56,7 @@ def _read(client: Client, team: str | None) -> Item:
         try:
             report[section] = client.get(path, **query)
         except Failure as failure:
-            if failure.exit_code != ExitCode.NOT_FOUND:  # a server of 0.4.0 lacks some operations
-                report["errors"][section] = failure.message
+            report["errors"][section] = failure.message
     teams = report.pop("teams", {}).get("items", ())
     report["otherTeams"] = [row for row in teams if row["name"] != report["team"] and row["needsAttention"]]
     report["missed"] = report.pop("calendar", {}).get("missed", [])

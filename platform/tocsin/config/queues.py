@@ -86,7 +86,7 @@ def release_pool(pool: str, release: str | None) -> str:
 def app_release(app: str) -> str:
     """Return what takes the place of a release for the processes that have this Celery app.
 
-    Without a name it means any worker of the pool, except that those of 0.4.0 pass the run on.
+    Without a name it means any worker of the pool.
     """
     return APP_PREFIX + re.sub(r"[^A-Za-z0-9._-]", "-", app)[:100]
 

@@ -44,7 +44,7 @@ class Release:
     workers: int  # in service
     sources: frozenset[str] = frozenset()  # see `workflows/team_code/sources`
     teams: ServedTeams = field(default_factory=ServedTeams)
-    parameters: Mapping[str, Parameters] = field(default_factory=dict)  # workers of 0.4.0 register none
+    parameters: Mapping[str, Parameters] = field(default_factory=dict)  # empty if 0.4.0 registered it
 
     def overlaps(self, other: Release) -> bool:
         """Return whether both releases could execute the same workflow."""

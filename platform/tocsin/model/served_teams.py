@@ -13,7 +13,7 @@ ALL_TEAMS = "*"
 
 @dataclass(frozen=True, slots=True)
 class ServedTeams:
-    """Set of teams. Without `names`, as in processes of 0.4.0, it contains every team."""
+    """Set of teams. Without `names` it contains every team."""
 
     names: frozenset[str] = frozenset()
 

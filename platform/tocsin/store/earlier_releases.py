@@ -1,4 +1,4 @@
-"""Support for the live processes of 0.4.0, and for the rows and cursors that earlier releases have left.
+"""Support for the live processes of 0.5.0, and for the rows and cursors that earlier releases have left.
 
 Each part names the release that it serves.
 """
@@ -8,32 +8,20 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from tocsin.model.status import Suspension
-
 if TYPE_CHECKING:
     from uuid import UUID
 
     from psycopg import Connection
 
-# For API processes of 0.4.0, which refuse a job with one of these features unless all nodes and workers report it.
-FEATURE_NAMES = (
-    "after", "backfill", "command", "function", "kubernetes", "notice", "notice.details", "retry.task", "retry.time",
-    "schedule.any", "schedule.calendars", "schedule.except", "schedule.workdays", "schedule.yearly",
-    "template.period", "template.times", "upstream",
-)  # fmt: skip
-# The kinds of tasks that workers of 0.4.0 execute. Any other kind is a feature.
+# For API processes of 0.5.0, which refuse a job with one of these features unless all nodes and workers report it.
+FEATURE_NAMES = ("notify.output",)
+# The kinds of tasks that workers of 0.5.0 execute. Any other kind is a feature.
 JOB_KINDS = ("celery", "command", "docker", "function", "http", "kubernetes", "notice", "workflow")
 
-# Second stored form of a suspension: a prefix of `lease_owner` for a callback, and two sentences in `error`. The
-# trigger `previous_release` of `runs` derives the column `suspension` from it, because a draining worker of 0.4.0
-# writes only the sentence. The function `tell_workflow` reads the prefix, and `attempts[].worker` shows it.
+# Programs of all releases can recognize an attempt that awaits a callback by this prefix in `attempts[].worker`.
 CALLBACK_OWNER = (
     "CASE WHEN r.suspension = 'callback' THEN r.lease_owner ELSE 'callback:' || r.lease_owner END"
 )
-SUSPENSION_ERRORS = {
-    Suspension.PAUSE: "its workflow is paused",
-    Suspension.DEPLOYMENT: "the worker was stopped; another one resumes the attempt",
-}
 
 # Index: notice_cursors_pkey. Since 0.4.0, nodes store the same time in `batch` and `read_to`.
 _READ_BY_TIME = """

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason, Suspension
-from tocsin.store import earlier_releases
 from tocsin.store.attempts.records import Claimed, Ending, Result
 from tocsin.store.runs.output import Output, oversize_error
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
@@ -23,6 +22,10 @@ _NO_DELAY = timedelta(0)
 PASS_ON_SECONDS = (0.1, 30.0)  # minimum and maximum pause before the next worker gets a run
 SEARCH_SECONDS = 5.0  # for which a run is passed on with the minimum pause
 PAUSED_DELAY = timedelta(hours=1)  # between two checks whether a run's workflow is still paused
+_SUSPENSION_ERRORS = {
+    Suspension.PAUSE: "its workflow is paused",
+    Suspension.DEPLOYMENT: "the worker was stopped; another one resumes the attempt",
+}
 
 
 class Succeeded(Struct, frozen=True, kw_only=True):
@@ -122,9 +125,7 @@ def held(claimed: Claimed) -> Resume:
 
 def suspended(suspension: Suspension, delay: timedelta, *, begun: bool = True) -> Resume:
     """Return an attempt that is interrupted as intended, so that it does not count as stuck."""
-    return Resume(
-        error=earlier_releases.SUSPENSION_ERRORS[suspension], delay=delay, begun=begun, suspension=suspension
-    )
+    return Resume(error=_SUSPENSION_ERRORS[suspension], delay=delay, begun=begun, suspension=suspension)
 
 
 def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:

@@ -21,6 +21,7 @@ def waiting(api: Api, name: str = "nightly", **job: Any) -> tuple[str, dict[str,
     secret = new_secrets(1)[0]
     api.db.execute(
         "UPDATE runs SET status = 'running', attempt = 1, lease_owner = 'callback:w', lease_token = %s,"
+        " suspension = 'callback',"
         " attempt_started_at = clock_timestamp(), started_at = clock_timestamp(), http_status = 202,"
         " lease_expires_at = clock_timestamp() + interval '1 hour', deadline_at = clock_timestamp() + interval '1 hour'"
         " WHERE status = 'scheduled'",

@@ -100,7 +100,11 @@ def test_address_is_refused_as_a_channel_but_a_stored_one_stays_readable(api: Ap
     ]
 
 
-def test_output_event_is_refused_while_a_node_of_the_previous_release_lives(api: Api) -> None:
+def test_new_event_is_refused_while_a_node_of_the_previous_release_lives(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    feature = features.Feature(name="notify.new", role="node", pointer="#/notify/on", pattern="output")
+    monkeypatch.setattr(features, "FEATURES", (feature,))
     report = Jsonb({"node": "beat-1", "features": earlier_releases.FEATURE_NAMES})
     api.rows("UPDATE partitions SET owner = 'beat-1', owner_report = %s RETURNING 1", report)
     notify = {"to": ["alerts"], "on": ["output"]}

@@ -25,7 +25,7 @@ TASKS: list[Any] = [
 READ = """
 import json, sys
 from tocsin.model.job import JobDocument, RetryPolicy
-from tocsin.model.task import Task
+from tocsin.model.tasks.task import Task
 for document in json.load(sys.stdin):
     Task.model_validate(document["task"])
     RetryPolicy.model_validate(document["retryPolicy"])

@@ -38,7 +38,6 @@ class Feature:
 
 
 FEATURES: tuple[Feature, ...] = (
-    Feature(name="notify.output", role="node", pointer="#/notify/on", pattern="output"),
     *(
         Feature(name=kind, role="worker", pointer=f"#/task/{kind}")
         for kind in JOB_KINDS

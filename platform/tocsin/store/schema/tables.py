@@ -156,7 +156,6 @@ def run_key() -> tuple[Column[Any], ...]:  # the columns that name a run
     return (*_key(), Column("scheduled_at", Instant, nullable=False))
 
 
-_CHILD = "task_kind = 'workflow' AND origin = 'workflow'"  # a workflow started by another one
 _BY_DAY = "RANGE (scheduled_at)"
 
 runs = Table(
@@ -239,8 +238,6 @@ runs = Table(
     Index("runs_queued", "partition_id", "fired_at", postgresql_where=text("status = 'queued'")),
     Index("runs_leased", "partition_id", "lease_expires_at", postgresql_where=text("status = 'running'")),
     Index("runs_limited", "partition_id", "job_id", postgresql_where=text(f"limited AND {LIVE_SQL}")),
-    # Read by API processes of 0.4.0.
-    Index("runs_children", "created_at", "job_id", "scheduled_at", postgresql_where=text(_CHILD)),
     # For counts by time. A BRIN index costs an insert next to nothing.
     Index(
         "runs_recent",
@@ -369,8 +366,6 @@ workflow_jobs = Table(
     Column("sort", Text, nullable=False),
     Column("created_at", Instant, nullable=False, server_default=NOW),
     PrimaryKeyConstraint("partition_id", "job_id"),
-    # Read by API processes of 0.4.0.
-    Index("workflow_jobs_newest", "created_at", "job_id", postgresql_where=text("sort <> 'hidden'")),
     Index("workflow_jobs_age", "created_at", postgresql_where=text("sort <> 'job'")),
     Index("workflow_jobs_declared", "job_id", postgresql_where=text("sort = 'job'")),
     comment="Which jobs are workflows",

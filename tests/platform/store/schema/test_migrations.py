@@ -22,7 +22,9 @@ from tocsin.store.shards import engine_for
 from tocsin.store.shards.transactions import driver
 
 # Removals that are allowed because the previous release no longer needs them: "0012: jobs.old is gone".
-CONTRACTED = {  # no release has had these
+CONTRACTED = {
+    "0069: function suspension_from_previous_release() is gone or returns something else",
+    # No release has had these.
     "0058: function record_skipped_run() is gone or returns something else",
     *(
         f"0059: skipped_runs.{name} is gone"

@@ -26,7 +26,7 @@ def test_every_table_is_explained() -> None:
 def test_every_index_is_named_by_a_statement() -> None:
     indexes = {index.name for table in metadata.tables.values() for index in table.indexes}
     unnamed = indexes - schema_page.index_users().keys()
-    assert unnamed == {"runs_children", "workflow_jobs_newest"}  # for API processes of 0.4.0
+    assert unnamed == set()
 
 
 def test_arrows_of_the_diagram_follow_the_keys() -> None:

@@ -18,7 +18,6 @@ from tocsin.errors import ConflictError
 from tocsin.ids import RunKey
 from tocsin.model.status import Reason, Suspension
 from tocsin.store.attempts.records import Ending
-from tocsin.store.earlier_releases import SUSPENSION_ERRORS
 from tocsin.store.shards import connect
 from tocsin.store.workflows import retries
 
@@ -45,7 +44,7 @@ def test_next_attempt_starts_once_and_other_waits_continue(world: Workflows, api
     *failing, suspended = world.request(world.start("order"), *[activity()] * 3)
     for key in failing:
         world.back_off(key)
-    fields = {"suspension": Suspension.DEPLOYMENT, "error": SUSPENSION_ERRORS[Suspension.DEPLOYMENT]}
+    fields = {"suspension": Suspension.DEPLOYMENT, "error": "the worker was stopped"}
     world.attempt(suspended, Ending.RESUME, reason=Reason.RESUMED, delay=HOUR, **fields)
     assert api.http.post("/workflows/order/retry-now").status_code == 202
     problem(api.http.post("/workflows/order/retry-now"), 409, "no_backoff")

@@ -15,7 +15,6 @@ from tocsin.config.settings import Settings
 from tocsin.ids import partition_of_name
 from tocsin.model.status import Suspension
 from tocsin.store.cluster import workers
-from tocsin.store.earlier_releases import SUSPENSION_ERRORS
 from tocsin.store.run_sql import stuck
 from tocsin.store.runs import backlog
 from tocsin.store.workflows import listing, waits
@@ -140,13 +139,10 @@ def test_backlog_of_one_workflow_does_not_hide_other_partitions(
 def test_activity_that_a_deployment_interrupts_is_not_stuck(world: Workflows) -> None:
     world.request(world.start("order"), activity())
     world.fire()
-    for error, expected in (
-        (SUSPENSION_ERRORS[Suspension.DEPLOYMENT], []),
-        ("this worker lacks the activity", ["order"]),
-    ):
+    for suspension, expected in ((Suspension.DEPLOYMENT, []), (None, ["order"])):
         world.db.execute(
-            "UPDATE runs SET reason = 'handed_over', error = %s, attempt_started_at = now() - interval '1 hour'"
-            " WHERE task_kind = 'activity'",
-            (error,),
+            "UPDATE runs SET reason = 'handed_over', error = 'returned', suspension = %s,"
+            " attempt_started_at = now() - interval '1 hour' WHERE task_kind = 'activity'",
+            (suspension,),
         )
         assert list(_problems(world)) == expected

@@ -1,4 +1,4 @@
-"""A suspension that 0.3.0 writes in its own way reaches the column, and this release writes both forms."""
+"""Stored state of a run: the suspension of its attempt, and the constraints."""
 
 from __future__ import annotations
 
@@ -25,22 +25,15 @@ FORMS = {
 }
 
 
-@pytest.mark.parametrize("suspension", FORMS)
-def test_column_follows_the_writes_of_the_previous_release(table: Table, suspension: str) -> None:
+def test_suspension_does_not_depend_on_the_error_text(table: Table) -> None:
     key = table.run(table.job())
-    status = "running" if suspension == "callback" else "scheduled"
-    table.conn.execute(f"{set_status(status)}, lease_owner = %s, reason = %s, error = %s", FORMS[suspension])
-    assert table.read(key, "suspension") == suspension
-    table.conn.execute(set_status("cancelled"))
-    assert table.read(key, "suspension") is None
+    table.conn.execute("UPDATE runs SET suspension = 'pause', reason = 'handed_over', error = 'reworded'")
+    assert table.read(key, "suspension") == "pause"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("suspension", FORMS)
-def test_this_release_writes_both_forms_without_the_trigger(
-    table: Table, database_url: str, suspension: str
-) -> None:
-    table.conn.execute("DROP TRIGGER previous_release ON runs")
+def test_suspension_is_stored_until_the_next_claim(table: Table, database_url: str, suspension: str) -> None:
     lease = Lease(key=(key := table.run(table.job())), attempt=1, token=uuid4())
     claimed = as_worker(database_url, leases.claim, [lease], owner="w", lease=HOUR)[key]
     outcome = AwaitCallback() if suspension == "callback" else suspended(Suspension(suspension), HOUR)
