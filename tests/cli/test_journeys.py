@@ -120,7 +120,14 @@ def test_backfill_waits_for_its_runs(
 
 @pytest.mark.slow
 def test_status_reports_the_parts_that_it_could_not_check(api: ApiStub, cli: Cli) -> None:
-    for path in ("/runs/summary", "/workflows", "/breaches", "/maintenance", "/occurrences"):
+    for path in (
+        "/runs/summary",
+        "/workflows",
+        "/workflow-causes",
+        "/breaches",
+        "/maintenance",
+        "/occurrences",
+    ):
         api.answer("GET", path, 200, {"items": []})
     api.answer("GET", "/waits", 503, problem("shard_unavailable", "shard 0-511 is unreachable"))
     api.answer("GET", "/waits", 200, {"items": [], "count": 0})
