@@ -5,6 +5,10 @@ acquired, so that it reads its state anew, and closed when the lease is lost. Th
 and the class saves its state after each tick that has sent a task. Each sending is recorded (`sent_tasks`). Every
 beat also runs a node, for the jobs that do not come from the class.
 
+Handlers of `beat_init` run once in every beat, also in one that stands by, because they start monitoring and probes.
+The class has no instance at that time, so their calls of its methods and their assignments are recorded, and applied
+to each instance before its first tick.
+
 Celery's own classes keep their state in a local file or in memory; they get the last runs from the records.
 
 Weaknesses: the class decides what is due, so times during a takeover are merged or dropped, as after a restart of
@@ -15,6 +19,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from inspect import isroutine
+from operator import methodcaller
 from typing import Any
 
 import psycopg
@@ -41,13 +47,39 @@ _DATABASE_ERRORS = (TocsinError, SQLAlchemyError, psycopg.Error)
 class LeaseScheduler(Scheduler):
     """Scheduler that runs another scheduler class while it holds the app's lease."""
 
+    _class: Any = None
+    _active: Any = None  # instance of the class
+    _is_in_beat_init = False
+
     def __init__(self, app: Any, *args: Any, **kwargs: Any) -> None:
         self._arguments = {name: value for name, value in kwargs.items() if name != "lazy"}
-        self._active: Any = None  # instance of the class
+        self._init_calls: list[Callable[[Any], object]] = []
         self._lease: Lease | None = None
         self._tick_at = self._cleanup_at = 0.0
         self._has_sent = self._is_unreachable = False
         super().__init__(app, *args, **kwargs)
+        self._is_in_beat_init = True
+
+    def __getattr__(self, name: str) -> Any:
+        """Return an attribute that only the project's class has. During `beat_init`, a method records its calls."""
+        if self._active is not None:
+            return getattr(self._active, name)
+        if self._is_in_beat_init and isroutine(getattr(self._class, name, None)):
+            return lambda *args, **kwargs: self._init_calls.append(methodcaller(name, *args, **kwargs))
+        raise AttributeError(
+            f"{name!r} is not available: LeaseScheduler creates your scheduler only when this beat has the lease; "
+            "move this code into a method of your class, and call that method in beat_init"
+        )
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if self._is_in_beat_init and not self._is_own_attribute(name):
+            self._init_calls.append(methodcaller("__setattr__", name, value))
+        super().__setattr__(name, value)
+
+    def _is_own_attribute(self, name: str) -> bool:
+        """Return whether a name is private state, a method or the entries of this scheduler."""
+        is_private = name.startswith("_") and hasattr(self, name)
+        return is_private or name == "schedule" or isroutine(getattr(type(self), name, None))
 
     def _synchronize(self) -> None:
         """Load the class and prepare the lease, before the node starts. Raises BeatError."""
@@ -67,7 +99,7 @@ class LeaseScheduler(Scheduler):
     def _join_roster(self) -> None:
         """Do nothing: the schedule is that of the beat with the lease."""
 
-    def _warn_of_other_schedulers(self) -> None:
+    def _log_configuration(self) -> None:
         log.info("beat_lease_awaited scheduler=%s.%s", self._class.__module__, self._class.__qualname__)
 
     def tick(self, *_: Any, **__: Any) -> float:
@@ -75,6 +107,7 @@ class LeaseScheduler(Scheduler):
 
         Raises BeatError when the node has stopped, and the exceptions of the class.
         """
+        self._is_in_beat_init = False
         self._keep_node_running()
         assert self._lease is not None
         if self._active is not None and not self._lease.is_held():
@@ -125,12 +158,21 @@ class LeaseScheduler(Scheduler):
             # The lease replaces RedBeat's lock, which a dead beat would keep for 25 minutes.
             active.lock_key = None
         active.apply_async = self._recording(active.apply_async)
+        with stop_signal_deferred(), lease.busy():
+            self._apply_init_calls(active)
         for name, entry in active.schedule.items() if last_sent else ():
             sent_at = last_sent.get(job_of_entry(str(name)))
             if sent_at is not None and (not entry.total_run_count or sent_at > entry.last_run_at):
                 entry.last_run_at = sent_at.astimezone(entry.last_run_at.tzinfo)
         self._tick_at = 0.0
         return lease.is_held()  # creating the class may have taken long
+
+    def _apply_init_calls(self, active: Any) -> None:
+        for call in self._init_calls:
+            try:
+                call(active)
+            except Exception as error:  # Celery also continues after an exception in a handler
+                log.exception("beat_init_call_failed error=%r", error)
 
     def _deactivate(self) -> None:
         active, self._active = self._active, None

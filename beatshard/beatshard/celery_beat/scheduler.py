@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from celery.app.defaults import DEFAULTS
 from celery.beat import Scheduler as CeleryScheduler
 from sqlalchemy.exc import SQLAlchemyError
 
@@ -49,6 +50,11 @@ _IN_APP = {
     "database_url": "beatshard_database_url", "broker_url": "broker_url", "broker_tls": "broker_use_ssl",
     "broker_options": "broker_transport_options", "beat_strict": "beatshard_strict",
 }  # fmt: skip
+_IGNORED_SETTINGS = {
+    "beat_max_loop_interval": "tocsin sends tasks when they are due, and reads changed entries at its own interval",
+    "beat_schedule_filename": "tocsin stores the last runs in its database",
+    "beat_sync_every": "tocsin stores each run immediately",
+}
 
 
 class BeatError(TocsinError):
@@ -115,7 +121,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._sender = Sender(self._settings, self.app)
         self._node = Node(self._settings, companion=self._sender, broker_role=self._broker_role)
         self._synchronize_at = 0.0  # handlers of `beat_init` may add entries before the first tick
-        self._warn_of_other_schedulers()
+        self._log_configuration()
 
     def _join_roster(self) -> None:
         settings, role = self._settings, self._broker_role
@@ -123,7 +129,11 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._roster = Roster(settings.shards.shards[0], settings.namespace, self.app.main or "celery", role)
         self._roster.renew()
 
-    def _warn_of_other_schedulers(self) -> None:
+    def _log_configuration(self) -> None:
+        """Warn of the settings and schedulers of the app that have no effect."""
+        for name, reason in _IGNORED_SETTINGS.items():
+            if self.app.conf.get(name) not in (None, DEFAULTS[name]):
+                log.warning("beat_setting_ignored setting=%s: %s; you can remove the setting", name, reason)
         other_schedulers.warn(self.app, _app_name(self.app), django=not self._runs_django_tasks)
 
     def _check_databases(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
@@ -13,6 +14,7 @@ from sentry_sdk.integrations.celery import CeleryIntegration
 
 app = Celery("hooked")  # the broker is in CELERY_BROKER_URL
 app.conf.update(result_expires=None, task_default_queue=os.environ["HOOKED_QUEUE"], timezone="Europe/Berlin")
+app.conf.update(json.loads(os.environ.get("HOOKED_SETTINGS", "{}")))
 app.conf.beat_schedule = {"hourly": {"task": "hooked.hourly", "schedule": 3600}}
 if os.environ.get("DJANGO_SETTINGS_MODULE"):
     app.conf.beat_schedule["hourly"]["last_run_at"] = datetime.now(UTC) - timedelta(days=1)

@@ -12,6 +12,7 @@ from typing import Any
 from celery import Celery
 from celery.beat import ScheduleEntry, Scheduler
 from celery.schedules import schedule
+from celery.signals import beat_init
 
 STORE = Path(os.environ["LEASED_STORE"])
 
@@ -64,3 +65,29 @@ class Interrupted(Reminders):
         signal.raise_signal(signal.SIGTERM)
         print("tick completed")
         return 0.2
+
+
+class PerTenant(Scheduler):  # type: ignore[misc]
+    """Scheduler that gets its entries from a handler of `beat_init`."""
+
+    region = "unset"
+
+    def setup_schedule(self) -> None:
+        print(f"created with the loop interval {self.max_interval:g}")
+
+    def load(self, tenant: str) -> None:
+        print(f"loading {tenant}")
+        if tenant == "broken":
+            raise LookupError(tenant)
+        self.add(name=f"{tenant}-{self.region}", task="leased.tick", schedule=0.2)
+
+
+if "LEASED_TENANTS" in os.environ:
+    app.conf.beat_max_loop_interval = 777
+
+    @beat_init.connect
+    def load_tenants(sender: Any, **_: Any) -> None:
+        sender.scheduler.region = "eu"
+        for tenant in os.environ["LEASED_TENANTS"].split():
+            sender.scheduler.load(tenant)
+        print("handler ended")

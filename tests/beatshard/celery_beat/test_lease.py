@@ -176,3 +176,25 @@ def test_stop_signal_waits_for_the_end_of_a_tick(start_beat: StartBeat) -> None:
     beat = start_beat("interrupted", "celery_beat.leased_app:Interrupted")
     assert beat.wait() == 0
     assert "state saved" in beat.text().partition("tick completed")[2]
+
+
+@pytest.mark.slow
+def test_handlers_of_beat_init_prepare_each_instance(start_beat: StartBeat, database_url: str) -> None:
+    with connect(database_url) as database:
+        lock = "(hashtext('tocsin beat lease'), hashtext('default/leased'))"
+        database.execute(f"SELECT pg_advisory_lock{lock}")
+        beat = start_beat("tenants", "celery_beat.leased_app:PerTenant", LEASED_TENANTS="broken acme")
+        beat.wait_for_line("beat_ready")
+        assert "handler ended" in beat.text()
+        assert "loading" not in beat.text(), "the class runs only under the lease"
+        database.execute(f"SELECT pg_advisory_unlock{lock}")
+        beat.wait_for_line("Sending due task acme-eu")
+        database.execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+            " WHERE datname = current_database() AND query = 'SHOW transaction_read_only'"
+        )
+    beat.wait_for_line("created with the loop interval 777", skip=1)
+    beat.wait_for_line("Sending due task acme-eu", skip=beat.text().count("Sending due task acme-eu"))
+    assert beat.terminate() == 0
+    lines = ("handler ended", "loading acme", "beat_init_call_failed")
+    assert [beat.text().count(line) for line in lines] == [1, 2, 2]

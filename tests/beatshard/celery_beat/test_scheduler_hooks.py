@@ -37,6 +37,7 @@ def test_handlers_of_the_app_work_as_in_celery_beat(database_url: str, redis_url
                 )
                 beat.wait_for_line("check-in hourly in_progress 1 Europe/Berlin")
                 assert beat.terminate() == 0
+                assert "beat_setting_ignored" not in beat.text()
         jobs = database.execute("SELECT name, version FROM jobs ORDER BY name").fetchall()
     assert jobs == [("beat.added", 1), ("beat.hourly", 1)], "a restart keeps the job of an added entry"
 

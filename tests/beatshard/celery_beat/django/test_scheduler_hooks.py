@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.beatshard.celery_beat.beat_processes import hooked_beat
+from tests.beatshard.celery_beat.beat_processes import check_beat_settings, hooked_beat
 from tests.beatshard.celery_beat.django.beats import change
 from tests.support.ports import reserve_port
 from tests.support.scrape import scrape
@@ -28,3 +28,10 @@ def test_rows_check_in_at_sentry(site: dict[str, str], task: Any, database_url: 
             scrape([f"http://{address}"])["tocsin_beat_rows_copied_timestamp_seconds"] > started.timestamp()
         )
         assert beat.terminate() == 0
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("task")
+def test_settings_work_or_are_named_in_a_warning(site, database_url, private_broker, tmp_path) -> None:
+    env = {**site, "DJANGO_SETTINGS_MODULE": "django_beat.proj.settings"}
+    check_beat_settings("beatshard.DjangoScheduler", database_url, private_broker, tmp_path, **env)
