@@ -22,7 +22,7 @@ from tocsin import schedules
 from tocsin.errors import InvalidError, ScheduleError, TocsinError
 from tocsin.model.job import JobDocument
 from tocsin.model.problems import parse_job
-from tocsin.model.tasks.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME
+from tocsin.model.tasks.celery_task import MAX_EXPIRY, ROW_JOB, ROW_NAME, cron_deadline
 from tocsin.schedules.keys import MAX_EVERY, MIN_EVERY
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -46,7 +46,7 @@ class Project:
     @classmethod
     def of_app(cls, app: Any, zone: str) -> Project:
         """Return the settings of this process."""
-        deadline = app.conf.get("beat_cron_starting_deadline")
+        deadline = cron_deadline(app)
         return cls(app=app.main or "celery", zone=zone, times=RowTimes.of_settings(), deadline=deadline)
 
 
@@ -67,9 +67,14 @@ def labels_of(row: Row, project: Project) -> dict[str, str]:
     )
     content = (
         *(row.name, row.task, row.args, row.kwargs, row.headers, row.queue, row.exchange, row.routing_key),
-        *(row.priority, row.expire_seconds, project.deadline if row.crontab_id is not None else None),
+        *(row.priority, row.expire_seconds, _one_off_deadline(row, project)),
     )
     return {"source": SOURCE, "app": project.app, "spec": _digest(timing), "row": _digest(content)}
+
+
+def _one_off_deadline(row: Row, project: Project) -> float | None:
+    """Return the deadline of a one-off crontab. Its job has a single time, so the sender sees no crontab."""
+    return project.deadline if row.one_off and row.crontab_id is not None else None
 
 
 def _digest(values: tuple[Any, ...]) -> str:
@@ -90,8 +95,8 @@ def job_of_row(
         "task": {"celery": task},
         **SENDING,
     }
-    if row.crontab_id is not None and project.deadline:
-        document["catchUp"] = {"mode": "none", "windowSec": max(project.deadline, 10)}
+    if deadline := _one_off_deadline(row, project):
+        document["catchUp"] = {"mode": "none", "windowSec": deadline}
     try:
         return parse_job(document)
     except InvalidError as error:

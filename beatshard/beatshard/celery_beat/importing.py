@@ -24,7 +24,7 @@ from tocsin import clock, schedules
 from tocsin.errors import InvalidError
 from tocsin.model.imported_entry import ImportedEntry, Result
 from tocsin.model.problems import parse_job
-from tocsin.model.tasks.celery_task import SENDING_OPTIONS, job_of_entry
+from tocsin.model.tasks.celery_task import SENDING_OPTIONS, cron_deadline, job_of_entry
 
 _TIMEOUT = 10.0  # seconds for Redis
 _HELD = frozenset({*SENDING_OPTIONS, "expires", "headers"})
@@ -33,6 +33,10 @@ _ELSEWHERE = {
     **dict.fromkeys(("serializer", "compression", "delivery_mode", "ignore_result"), "set it on the task"),
     **dict.fromkeys(("retry", "retry_policy"), "the job's retryPolicy counts"),
 }
+_DEADLINE_AS_WINDOW = (
+    "beat_cron_starting_deadline is now catchUp.window: all missed times run after a shorter outage, "
+    "and none after a longer one"
+)
 _IN_SETTINGS = (
     "it is in beat_schedule: `celery beat -S beatshard.Scheduler` runs it, `tocsin import beat` writes it"
 )
@@ -41,7 +45,10 @@ _IN_SETTINGS = (
 def from_beat(app: Any) -> list[ImportedEntry]:
     """Return the entries of the app's `beat_schedule`. Raises StoreError."""
     zone, now = _zone(app), clock.now()
-    return [_of_entry(name, entry, zone, now) for name, entry in entries.entries_of(app).items()]
+    return [
+        _of_entry(name, entry, zone, now, cron_deadline(app))
+        for name, entry in entries.entries_of(app).items()
+    ]
 
 
 def from_redbeat(app: Any) -> list[ImportedEntry]:
@@ -50,7 +57,7 @@ def from_redbeat(app: Any) -> list[ImportedEntry]:
     return [
         ImportedEntry(entry=name, result=Result.SKIPPED, detail=_IN_SETTINGS)
         if name in own
-        else _of_entry(name, entry, zone, now)
+        else _of_entry(name, entry, zone, now, cron_deadline(app))
         for name, entry in redbeat.read(app, _TIMEOUT).items()
     ]
 
@@ -96,7 +103,9 @@ def _own(app: Any) -> set[str]:
     return {*(app.conf.beat_schedule or {}), entries.CLEANUP}
 
 
-def _of_entry(name: str, entry: Mapping[str, Any], zone: str, now: datetime) -> ImportedEntry:
+def _of_entry(
+    name: str, entry: Mapping[str, Any], zone: str, now: datetime, deadline: float | None
+) -> ImportedEntry:
     """Return the job of an entry of `beat_schedule` or RedBeat."""
     if entry.get("damaged"):
         return ImportedEntry(entry=name, result=Result.REFUSED, detail="its definition in Redis is damaged")
@@ -125,7 +134,7 @@ def _of_entry(name: str, entry: Mapping[str, Any], zone: str, now: datetime) -> 
             last = entry.get("last_run_at")
             document["schedule"]["anchor"] = last and last.replace(microsecond=0)
         enabled = bool(entry.get("enabled", True))
-        return _imported(name, document, enabled=enabled, changes=changes, now=now)
+        return _imported(name, document, enabled=enabled, changes=changes, now=now, deadline=deadline)
     except EntryError as error:
         return ImportedEntry(entry=name, result=Result.REFUSED, detail=". ".join(error.reasons))
 
@@ -144,12 +153,23 @@ def _of_row(row: Any, project: Any, now: datetime) -> ImportedEntry:
     if start is None or start <= now:
         schedule["start"] = None  # the last run: a file begins when it is applied
     changes = [f"runs once, at {schedule['at']}: apply it before"] if row.once else []
-    return _imported(row.name, document, enabled=row.enabled, changes=changes, now=now)
+    return _imported(
+        row.name, document, enabled=row.enabled, changes=changes, now=now, deadline=project.deadline
+    )
 
 
 def _imported(
-    name: str, document: dict[str, Any], *, enabled: bool, changes: list[str], now: datetime
+    name: str,
+    document: dict[str, Any],
+    *,
+    enabled: bool,
+    changes: list[str],
+    now: datetime,
+    deadline: float | None,
 ) -> ImportedEntry:
+    if deadline and document["schedule"].get("cron"):
+        document = {**document, "catchUp": {"mode": "none", "windowSec": deadline}}
+        changes = [*changes, _DEADLINE_AS_WINDOW]
     about = {"name": job_of_entry(name), "description": name[:2000], "labels": {}, "paused": not enabled}
     try:
         job = parse_job({**document, **about})

@@ -26,10 +26,14 @@ _CRON_FIELDS = ("minute", "hour", "day_of_month", "month_of_year", "day_of_week"
 
 
 class WithdrawnError(Exception):
-    """Change of a row after which its run must not be sent."""
+    """Cause for which the task of a scheduled run must not be sent."""
 
-    def __init__(self, change: str) -> None:
-        super().__init__(f"{NOT_SENT}the task {change} in the Django admin")
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"{NOT_SENT}{cause}")
+
+
+def _row_changed(change: str) -> WithdrawnError:
+    return WithdrawnError(f"the task {change} in the Django admin")
 
 
 class CurrentRows:
@@ -67,13 +71,13 @@ class CurrentRows:
             return copy
         self._is_failing = False
         if row is None or not row.enabled:
-            raise WithdrawnError("was deleted" if row is None else "was disabled")
+            raise _row_changed("was deleted" if row is None else "was disabled")
         try:
             if not _is_due(row, schedule, scheduled_at):
-                raise WithdrawnError("has other times now")
+                raise _row_changed("has other times now")
             return _task(row)
         except (ValueError, TypeError, OverflowError, schedules.ParseException):
-            raise WithdrawnError("is not valid") from None
+            raise _row_changed("is not valid") from None
 
 
 def renew_connections() -> None:

@@ -51,7 +51,8 @@ ERRBACK_TASK, FAILURE_TASK, CHORD_TASK = "tocsin.errbacks", "tocsin.failure", "t
 APPLY_TASK = (
     "tocsin.apply"  # step in which a worker with the app builds the first messages of a stored signature
 )
-NOT_SENT = "not sent: "  # start of the error of a run whose row was changed just before its time
+_MIN_CRON_DEADLINE = 10.0  # seconds; a shorter one would drop tasks that are sent with the usual delay
+NOT_SENT = "not sent: "  # start of the error of a run that is too late, or whose row was just changed
 # Error of a run that the sender has cancelled by its job's catch-up policy.
 MISSED_IN_OUTAGE = (
     "the broker took no messages for longer than catchUp.windowSec; a newer time is sent instead"
@@ -67,6 +68,12 @@ def is_step_of_canvas(task: dict[str, Any]) -> bool:
 def is_of_beat(job: Fields) -> bool:
     """Return whether a job was created from an entry of celery beat."""
     return bool(job["labels"].get("source") == "beat")
+
+
+def cron_deadline(app: Any) -> float | None:
+    """Return the seconds after which a Celery app's overdue crontab tasks are not sent; None if there is no limit."""
+    deadline = app.conf.get("beat_cron_starting_deadline")
+    return None if deadline is None else max(float(deadline), _MIN_CRON_DEADLINE)
 
 
 def job_of_entry(entry: str) -> str:

@@ -176,15 +176,21 @@ def test_crontab_waits_for_its_time_after_the_start(task: Any) -> None:
     assert job(past).schedule.start is None, "a start in the past makes nothing overdue"
 
 
-def test_deadline_of_crontabs_is_kept(task: Any) -> None:
-    """`beat_cron_starting_deadline`: what is later is not run."""
+def test_deadline_is_the_catch_up_window_only_of_one_off_crontabs(task: Any) -> None:
+    """The sender applies `beat_cron_starting_deadline` to the other crontabs."""
     from beatshard.celery_beat import django_rows
     from beatshard.celery_beat.django_jobs import job_of_row
 
-    for row in (task("crontab", cron="0 4 * * *"), task("interval", every=60)):
+    for row in (
+        task("once", cron="0 4 * * *", one_off=True),
+        task("crontab", cron="0 4 * * *"),
+        task("interval", every=60, one_off=True),
+    ):
         read = django_rows.read([])[row.pk]
         catch_up = job_of_row(read, replace(project(), deadline=90), NOW).catch_up
-        assert (catch_up.mode, catch_up.window_sec) == (("none", 90) if row.crontab_id else ("latest", 60))
+        assert (catch_up.mode, catch_up.window_sec) == (
+            ("none", 90) if row.name == "once" else ("latest", 60)
+        )
 
 
 def test_one_off_runs_at_the_first_time_of_its_schedule(task: Any) -> None:
