@@ -32,6 +32,7 @@ from tocsin_api.routes import (
     service_levels,
     short_run_ids,
     start_now,
+    task_reports,
     teams,
     waits,
     workers,
@@ -49,7 +50,8 @@ from tocsin_api.routes.workflows import (
 _MODULES = (
     job_search, jobs, job_dependencies,
     job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
-    callbacks, backfills, logs, secrets, dead_letters, workflow_actions, workflow_list, workflow_timeline,
+    callbacks, task_reports, backfills, logs, secrets, dead_letters,
+    workflow_actions, workflow_list, workflow_timeline,
     delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
     workflow_description, workflow_stream, start_now, releases, teams,

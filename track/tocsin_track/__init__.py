@@ -32,5 +32,3 @@ def delay(app: Any, *, after: float | timedelta = 60, team: str | None = None) -
 
     install(app, after, team)
     return app
-
-

@@ -7,7 +7,8 @@ named `headers`, which takes its place.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -61,6 +62,15 @@ class Attempt:
         """Number that rises with each message of the attempt, so that tocsin can ignore a late report."""
         return int(self.facts.get("sequence", 0)) + (self.retries if self.is_awaited else -1)
 
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Make this the attempt that the current thread executes."""
+        token = current_attempt.set(self)
+        try:
+            yield
+        finally:
+            current_attempt.reset(token)
+
     def replacement_headers(self) -> dict[str, Any]:
         """Return the headers for the tasks that replace this one."""
         if not self.facts or not self.is_awaited:
@@ -68,7 +78,7 @@ class Attempt:
         return {**self.headers, ATTEMPT_HEADER: json.dumps({**self.facts, "sequence": self.sequence + 2})}
 
     def state_report(self, state: str, note: str, **fields: Any) -> Report:
-        """Return the report of a state. The note of a step gets the arguments, which tell members of a group apart."""
+        """Return the report of a state. A step's note gets the arguments, which tell a group's members apart."""
         text = f"{note}: {self.arguments}" if self.is_step else note
         body = {
             "state": state,
@@ -96,7 +106,11 @@ def read_attempt(message: Mapping[str, Any]) -> Attempt | None:
         names = (URL_HEADER, TOKEN_HEADER, RESULT_HEADER, ATTEMPT_HEADER)
         headers = {name: source[name] for name in names if isinstance(source.get(name), str)}
         facts, awaited_id = json.loads(headers.get(ATTEMPT_HEADER, "{}")), str(source.get("id"))
-        if URL_HEADER in headers and TOKEN_HEADER in headers and facts.get("taskId", awaited_id) == awaited_id:
+        if (
+            URL_HEADER in headers
+            and TOKEN_HEADER in headers
+            and facts.get("taskId", awaited_id) == awaited_id
+        ):
             arguments = f"{message.get('argsrepr')} {message.get('kwargsrepr')}"
             return Attempt(task_id, awaited_id, headers, facts, message.get("retries") or 0, arguments)
     return None

@@ -26,22 +26,22 @@ _ROUND_INTERVAL = 0.25  # seconds
 class _HeldTask:
     due_at: float
     attempt: Attempt = field(compare=False)
-    request: Any = field(compare=False)  # weak reference: the worker drops its requests when it loses the broker
+    request: Any = field(
+        compare=False
+    )  # weak reference: the worker drops its requests when it loses the broker
     has_lease_while_waiting: bool = field(compare=False)
 
     def heartbeat(self) -> Report | None:
         """Return the report of the task's state; None if the worker no longer has the task."""
-        from celery.worker.state import active_requests
+        from celery.worker.state import active_requests, reserved_requests
 
         attempt, request = self.attempt, self.request()
         if request is None or attempt.is_reported:
             return None
-        # In this order, because Celery sets the start time first, and acknowledges after both.
-        is_waiting = request.time_start is None or not request.acknowledged
         if request in active_requests:
             report = attempt.state_report("running", f"started on {request.hostname}")
             return report if attempt.takes_heartbeats else None
-        if not is_waiting:
+        if request.time_start is not None and request not in reserved_requests:
             return None
         delay = max(seconds_until(request.eta.isoformat()), 0) if request.eta else 0
         note = f"received by {request.hostname}"

@@ -73,5 +73,3 @@ def _exception_output(task_id: str, exception: BaseException, einfo: Any) -> dic
         return output({**details, "exception": {**kind, "exc_message": exception.args}})
     except (TypeError, ValueError, RecursionError):
         return output({**details, "exception": {**kind, "exc_message": list(map(ascii, exception.args))}})
-
-

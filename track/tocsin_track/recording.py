@@ -179,9 +179,20 @@ def name_of(app: Any) -> str | None:
 
 def broker_address(app: Any) -> str:
     """Return the URLs of an app's broker without credentials, and the options that separate its users, as JSON."""
-    urls, options = app.conf.broker_write_url or app.conf.broker_url or "amqp://", app.conf.broker_transport_options
-    urls = [re.sub("//.*@", "//", url).partition("?")[0] for url in (urls.split(";") if isinstance(urls, str) else urls)]
-    return json.dumps([urls, {name: options[name] for name in ("global_keyprefix", "master_name") if name in (options or ())}])
+    urls, options = (
+        app.conf.broker_write_url or app.conf.broker_url or "amqp://",
+        app.conf.broker_transport_options,
+    )
+    urls = [
+        re.sub("//.*@", "//", url).partition("?")[0]
+        for url in (urls.split(";") if isinstance(urls, str) else urls)
+    ]
+    return json.dumps(
+        [
+            urls,
+            {name: options[name] for name in ("global_keyprefix", "master_name") if name in (options or ())},
+        ]
+    )
 
 
 def task_ids(result: Any) -> Any:

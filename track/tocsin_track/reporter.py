@@ -58,7 +58,9 @@ class Reporter:
         """Send a report now, or later. A report that is not urgent may wait for others."""
         now = time.monotonic()
         if not is_urgent:
-            self._quick_outcomes = self._quick_outcomes + 1 if now - self._last_outcome_at < BATCH_INTERVAL else 0
+            self._quick_outcomes = (
+                self._quick_outcomes + 1 if now - self._last_outcome_at < BATCH_INTERVAL else 0
+            )
             self._last_outcome_at = now
         try:
             if is_urgent or self._quick_outcomes < _BURST_OUTCOMES:
@@ -123,7 +125,9 @@ class Reporter:
                 elif report.verdict is None:
                     failed.append(report)
             if failed and not was_failing:
-                logger.warning("report_deferred url=%s error=%s: it is repeated", failed[0].url, failed[0].error)
+                logger.warning(
+                    "report_deferred url=%s error=%s: it is repeated", failed[0].url, failed[0].error
+                )
             with self._changed:
                 # The next round begins with another report, in case the API fails only for this one.
                 self._deferred = failed[1:] + self._deferred[len(reports) :] + failed[:1]

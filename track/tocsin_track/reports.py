@@ -84,7 +84,9 @@ class Report:
 
 def api_problem(callback_url: str) -> str | None:
     """Return why the API or the database of a run takes no reports; None if they do."""
-    report = Report(callback_url, "", {"state": "received", "note": ""})  # without a token, it changes nothing
+    report = Report(
+        callback_url, "", {"state": "received", "note": ""}
+    )  # without a token, it changes nothing
     return None if report.send() else report.error
 
 

@@ -7,8 +7,8 @@ An attempt that fails only stores its own state, because another attempt may suc
 sends FAILURE_TASK, in which Celery fails the rest of the canvas and calls the errbacks. When all members of a chord
 have ended, it sends CHORD_TASK. Both have the queue and the headers of the task before them, and so its context.
 
-If the report of a success is lost, tocsin sends the task's message again under the name RESULT_TASK. That task returns
-the result from the result backend, and Celery continues the canvas with it.
+If the report of a success is lost, tocsin sends the task's message again under the name RESULT_TASK. That task
+returns the result from the result backend, and Celery continues the canvas with it.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ def _as_body(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def change_marker(task_id: str) -> str:
-    """Return the ID of the result which shows that a task has changed its canvas, so RESULT_TASK cannot replace it."""
+    """Return the ID of the result that marks a task which has changed its canvas, as RESULT_TASK would not."""
     return str(uuid5(NAMESPACE_URL, f"tocsin.changed/{task_id}"))
 
 

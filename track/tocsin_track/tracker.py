@@ -82,7 +82,9 @@ class Tracker:
             for task in steps.add_tasks(app):
                 task.__trace__ = trace.build_tracer(task.name, task, app.loader, sender, app=app)
 
-    def _build_tracer(self, build: Callable[..., Any], name: str, task: Any, *args: Any, **options: Any) -> Any:
+    def _build_tracer(
+        self, build: Callable[..., Any], name: str, task: Any, *args: Any, **options: Any
+    ) -> Any:
         if options.get("eager"):
             return build(name, task, *args, **options)
         steps.prepare(task)
@@ -94,16 +96,14 @@ class Tracker:
         """Execute a task with Celery's tracer, unless its run no longer wants it."""
         if (attempt := read_attempt(request or {})) is None:
             return tracer(task_id, args, kwargs, request)
-        attempt.holder, attempt.has_lease, self._reporter.main_folder = request.pop(_RECEIPT_KEY, ("", False, None))
+        attempt.holder, attempt.has_lease, self._reporter.main_folder = request.pop(
+            _RECEIPT_KEY, ("", False, None)
+        )
         if (verdict := self._ask_to_start(attempt, request.get("hostname"))) != ACCEPTED:
             context = Context(request, args=args, kwargs=kwargs, tocsin_is_discarded=True)
             return _discard(task, context, is_revoked=verdict == REFUSED)
-        token = current_attempt.set(attempt)
-        try:
-            with steps.Step(task).entered() if attempt.is_step else nullcontext():
-                return tracer(task_id, args, kwargs, request)
-        finally:
-            current_attempt.reset(token)
+        with attempt.entered(), steps.Step(task).entered() if attempt.is_step else nullcontext():
+            return tracer(task_id, args, kwargs, request)
 
     def _ask_to_start(self, attempt: Attempt, hostname: str) -> str | None:
         if not attempt.facts or not attempt.is_awaited:
@@ -127,7 +127,9 @@ class Tracker:
         # After the last attempt only the broker can deliver an unacknowledged message again, which takes its time.
         is_repeatable = attempt.facts.get("hasMoreAttempts", False)
         attempt.holder = uuid4().hex
-        attempt.has_lease = is_prefork and attempt.is_awaited and (is_repeatable or not request.task.acks_late)
+        attempt.has_lease = (
+            is_prefork and attempt.is_awaited and (is_repeatable or not request.task.acks_late)
+        )
         folder = self._reporter.open_folder() if is_prefork else None
         request.request_dict[_RECEIPT_KEY] = (attempt.holder, attempt.has_lease, folder)
         if attempt.facts:
@@ -178,7 +180,9 @@ class Tracker:
         if attempt and not isinstance(exception, Reject):  # `returned` has reported that
             self._report_outcome(attempt, outcomes.of_exception(attempt, exception, einfo))
 
-    def returned(self, sender: Any = None, task_id: str = "", retval: Any = None, state: str = "", **_: Any) -> None:
+    def returned(
+        self, sender: Any = None, task_id: str = "", retval: Any = None, state: str = "", **_: Any
+    ) -> None:
         """Report a task that has ended without Celery's signal of a success or a failure."""
         if (attempt := _traced_attempt(task_id)) is None or attempt.is_reported:
             return
@@ -221,12 +225,16 @@ def _discard(task: Any, request: Any, *, is_revoked: bool) -> Any:
     except NotImplementedError:  # no result backend
         is_running_elsewhere = False
     if is_revoked and not is_running_elsewhere:
-        task.backend.mark_as_revoked(request.id, "revoked", request=request, store_result=not task.ignore_result)
+        task.backend.mark_as_revoked(
+            request.id, "revoked", request=request, store_result=not task.ignore_result
+        )
         signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
     try:
         raise Ignore
     except Ignore as error:
-        return trace.trace_ok_t(trace.ExceptionInfo(internal=True), trace.TraceInfo(states.IGNORED, error), None, None)
+        return trace.trace_ok_t(
+            trace.ExceptionInfo(internal=True), trace.TraceInfo(states.IGNORED, error), None, None
+        )
 
 
 def _mentions(value: Any, task_id: str) -> bool:

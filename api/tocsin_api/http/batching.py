@@ -6,8 +6,10 @@ shard's circuit breaker and finds partitions that have moved. So a shard that fa
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import psycopg
@@ -15,16 +17,20 @@ import psycopg
 from tocsin.clock import monotonic
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
+from tocsin.model.delivery import Progress, Verdict
+from tocsin.store.attempts import callbacks, task_reports
 from tocsin.store.group_commit import writes
 from tocsin.store.jobs.idempotency import Key, StoredResponse, stored_responses
 from tocsin.store.runs import reading
 from tocsin.store.shards import Shard
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection, session_settings
 from tocsin.store.shards.day_ranges import groups
+from tocsin.store.shards.faults import classify
 from tocsin.store.shards.shard_connection import STATEMENT_SECONDS, Batches, ShardConnection
 from tocsin.store.workflows import messages, streams, waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
 
+logger = logging.getLogger(__name__)
 T = TypeVar("T")
 _Query = Callable[[Connection, Any], Awaitable[Sequence[Any]]]
 BATCH = 100  # requests; each write holds two advisory locks
@@ -54,12 +60,30 @@ class ShardBatches:
         }
         for read in (reading.get_all, messages.complete_replies, streams.read_all, stored_responses):
             self._batches[read] = Batches(partial(self._read_all, read), BATCH, _RUN_OF.get(read))
+        # Outcomes lock their workflows, and must not delay the tasks that ask to start.
+        self._states, self._outcomes = (
+            ShardConnection(shard.dsn, shard.name, settings=settings, role="api")
+            for settings in (GENERIC_PLANS, None)
+        )
+        store_reports = partial(task_reports.store, self._states, self._outcomes)
+        self._reports = {
+            kind: Batches(store_reports, BATCH, attrgetter("key")) for kind in (Progress, callbacks.Report)
+        }
         self._rests_until = 0.0
         self._began: list[float] = []  # of the statements in progress
 
     async def write(self, write: writes.Write) -> StoredResponse | None:
         """Commit a change. Raises ShardUnavailableError if its outcome is unknown."""
         return await self._submit(type(write), write)  # type: ignore[no-any-return]
+
+    async def store_report(self, report: task_reports.TaskReport) -> Verdict:
+        """Store the report of a Celery worker, which repeats the report if that fails."""
+        try:
+            return await self._reports[type(report.content)].do(report)
+        except (ShardUnavailableError, psycopg.Error) as error:
+            if isinstance(error, psycopg.Error) and classify(error) is None:
+                logger.exception("task_report_failed run_id=%s", report.key)
+            return Verdict.UNAVAILABLE
 
     async def read_run(self, key: RunKey, namespace: str) -> reading.Run | None:
         """Return a run of this team."""
@@ -89,8 +113,8 @@ class ShardBatches:
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._writer.close()
-        await self._reader.close()
+        for connection in (self._writer, self._reader, self._states, self._outcomes):
+            await connection.close()
 
     async def _submit(self, kind: object, item: object) -> Any:
         batches = self._batches[kind]

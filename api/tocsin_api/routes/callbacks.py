@@ -53,7 +53,7 @@ def complete(call: Call) -> ApiResponse:
 
     def work(conn: Connection) -> ApiResponse:
         step_kind = None if body.output is None else callbacks.step_kind(conn, key)
-        report = _report(body, step_kind, limit, mask)
+        report = report_of(body, step_kind, limit, mask)
         if token is None or not callbacks.complete(conn, key, token, report):
             raise _bad_token()
         return ApiResponse(status=204)
@@ -136,7 +136,7 @@ def _message(text: str | None, mask: Mask | None) -> str | None:
     return f"{text[: MESSAGE_CHARS // 2 - 1]}…{text[-MESSAGE_CHARS // 2 :]}"
 
 
-def _report(body: CompletionBody, step_kind: str | None, limit: int, mask: Mask | None) -> callbacks.Report:
+def report_of(body: CompletionBody, step_kind: str | None, limit: int, mask: Mask | None) -> callbacks.Report:
     """Return the outcome to store. A workflow receives the whole output of its step, or a failure."""
     if step_kind is not None:
         limit = result_limit(limit)

@@ -156,7 +156,7 @@ class ExpiredLease:
     attempt: int  # since the last redrive
     elapsed: float
     cancel_requested: bool = False
-    has_begun: bool = True  # not if it was only claimed, or its target has not reported its start
+    has_begun: bool = True  # not if it was only claimed, or a worker must first look for its Celery task
     is_polling: bool = False
     deaths: int | None = None  # workers that the task of a workflow has lost, including this one
 

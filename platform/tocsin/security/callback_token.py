@@ -45,3 +45,8 @@ def read_callback_token(text: str | None) -> UUID | None:
     except (ValueError, binascii.Error):
         return None
     return lease_token(secret) if len(secret) == SECRET_BYTES else None
+
+
+def probe_token(sent_token: UUID | None, sequence: int) -> str:
+    """Return the token of the probes that follow a Celery task; `celery_tasks.OVERTAKE` computes the same."""
+    return f"{sent_token}/{sequence}"

@@ -11,11 +11,11 @@ is the same task. On RabbitMQ each message is confirmed. Only errors of the brok
 app's code ends the run. The calls block, so threads make them. Within `celery beat` it is one thread, with beat's
 context variables: the app's code there has never had to be thread-safe.
 
-With `completion: callback` the message has the run's address and one-time token (`tracking`), and the run waits for
+With `completion: callback` the message has the run's address and one-time token (`tracker`), and the run waits for
 the report, as after an HTTP call that was answered with 202 (`tocsin.store.attempts.callbacks`).
 
-The step of a canvas is sent as Celery has built it (`stored_messages`). If it has not begun within its timeout, it is
-not sent again while its queue has messages. An empty queue means a loss, since workers report what they hold.
+The step of a canvas is sent as Celery has built it (`stored_messages`). A task whose reports are missing is sent
+again only after an `inquiry`.
 
 Weaknesses: without a callback the message is not tracked beyond the broker. Every reader of the team's broker can
 report. A worker that dies between sending and recording sends again with the next attempt.
@@ -24,14 +24,13 @@ report. A worker that dies between sending and recording sends again with the ne
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from threading import Lock
 from typing import Any, TypeVar
@@ -45,23 +44,22 @@ from tocsin import clock
 from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError, Problem
+from tocsin.model.delivery import INQUIRY_SECONDS
 from tocsin.model.status import Reason
 from tocsin.model.tasks.celery_task import (
     MISSED_IN_OUTAGE,
-    RESULT_HEADER,
     ROW_JOB,
     ROW_NAME,
-    RUN_HEADER,
     CeleryTask,
     is_step_of_canvas,
 )
 from tocsin.runtime.green_threads import refuse_green_threads
-from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.records import Claimed
-from tocsin.telemetry import traces
 from tocsin_tasks.celery_tasks.app_directory import AppDirectory, ForeignAppError, OtherWorkerError
+from tocsin_tasks.celery_tasks.attempt_headers import AttemptHeaders
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
+from tocsin_tasks.celery_tasks.inquiry import Inquirer, NoEvidenceError, StepMessages, postponed
 from tocsin_tasks.celery_tasks.missed_times import MissedTimes
 from tocsin_tasks.celery_tasks.open_producer import (
     BrokerError,
@@ -71,9 +69,7 @@ from tocsin_tasks.celery_tasks.open_producer import (
     speaks_amqp,
 )
 from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
-from tocsin_tasks.celery_tasks.steps import ATTEMPT_HEADER
 from tocsin_tasks.celery_tasks.stored_messages import StoredStep
-from tocsin_tasks.celery_tasks.tracking import TOKEN_HEADER, URL_HEADER
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
@@ -92,10 +88,8 @@ T = TypeVar("T")
 _THREADS = 4
 _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
-_QUEUE_CHECK_INTERVAL = 60.0  # seconds between two looks at the queue of a step that is overdue
-_RECEIPT_TIME = 3.0  # seconds in which a worker reports a task that it has taken
-_LOST = "the task is lost: its queue is empty, and no Celery worker has reported it"
 _NEEDS_APP = "only its Celery app knows the queue of {}: start a worker with TOCSIN_CELERY_APP"
+_NEEDS_BROKER = "the Celery app {!r} uses another broker: start a worker with that app in TOCSIN_CELERY_APP"
 _FORGET = 60.0  # seconds after the last failed sending
 
 
@@ -135,7 +129,8 @@ class CeleryRunner(Runner):
         self._missed = MissedTimes()
         # First time, last time, error; since the last success.
         self._failed: tuple[float, float, str] | None = None
-        self._api = (settings.api_public_url or settings.api_url).rstrip("/")
+        self._headers = AttemptHeaders(settings)
+        self._inquirer = Inquirer(self._headers.api, settings)
 
     def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
         """Return the loop that registers the team's app, if this process has one."""
@@ -172,6 +167,7 @@ class CeleryRunner(Runner):
     async def close(self) -> None:
         """End the threads and the connections."""
         self._threads.shutdown(wait=False, cancel_futures=True)
+        self._inquirer.close()
         self._rows.close()
 
     async def run(self, attempt: Attempt) -> Outcome:
@@ -185,11 +181,10 @@ class CeleryRunner(Runner):
                 Reason.BAD_TASK, f"this worker cannot read the job's Celery task ({type(error).__name__})"
             )
         try:
+            if claimed.sent is not None and (outcome := await self._inquire(task, attempt)):
+                return outcome
             async with asyncio.timeout(attempt.deadline - clock.monotonic()):
-                if isinstance(task, StoredStep):
-                    outcome = await self._in_thread(partial(self._send_step, task, attempt))
-                else:
-                    outcome = await self._in_thread(partial(self._send_own_task, task, attempt))
+                outcome = await self._in_thread(partial(self._send_task, task, attempt))
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
@@ -213,77 +208,93 @@ class CeleryRunner(Runner):
             return failed(Reason.CONNECTION, f"the broker did not take the message: {error}")
         self._missed.note_sent(claimed)
         self._failed = None
-        if outcome is None:
-            # A report meanwhile takes the run back, and voids this outcome.
-            await asyncio.sleep(_RECEIPT_TIME)
-            return failed(Reason.TIMEOUT, _LOST)
         return outcome
+
+    async def _inquire(self, task: StoredStep | CeleryTask, attempt: Attempt) -> Outcome | None:
+        """Return the outcome of a run whose task was sent before; None if this attempt must send the task."""
+        claimed, step = attempt.claimed, None
+        if isinstance(task, StoredStep):
+            step = StepMessages(
+                send_probe=lambda: self._in_thread(partial(self._send_probe, task, claimed)),
+                send_result=lambda: self._in_thread(
+                    partial(self._publish_step, task, attempt, is_result=True)
+                ),
+            )
+        ask = self._inquirer.inquire if claimed.is_sent else self._inquirer.outcome_in_backend
+        attempt.has_effects = False
+        try:
+            with attempt.without_slot() if claimed.is_sent else nullcontext():
+                async with asyncio.timeout(INQUIRY_SECONDS):
+                    app = await self._in_thread(partial(self._app_for, task, claimed))
+                    outcome = await ask(claimed, app, self._task_id(task, claimed), step)
+        except NoEvidenceError as error:
+            return postponed(str(error))
+        except (BrokerError, ForeignAppError, TimeoutError) as error:
+            return postponed(f"its queue cannot be reached: {error!r}")
+        attempt.has_effects = True
+        return outcome
+
+    def _task_id(self, task: Any, claimed: Claimed) -> str:
+        """Return the ID of a step, of a task, or of the task of a beat entry."""
+        own_id = task.id if isinstance(task, StoredStep) else getattr(task, "options", {}).get("task_id")
+        return own_id or task_id_of(str(claimed.lease.key), self._settings)
 
     def _note_failure(self, error: str) -> None:
         now = clock.monotonic()
         self._failed = (self._failed[0] if self._failed else now, now, error)
 
-    def _headers(
-        self, claimed: Claimed, secret: bytes, task_id: str, *, reports: bool, **facts: Any
-    ) -> dict[str, str]:
-        """Return tocsin's headers. `facts` are further ones that the hook needs."""
-        lease = claimed.lease
-        headers = {**traces.headers(lease.key, lease.attempt, lease.token)}
-        if task_id != str(lease.key):
-            headers[RUN_HEADER] = str(lease.key)
-        if not reports:
-            return headers
-        url = f"{self._api}/v1/runs/{lease.key}"
-        facts |= {"taskId": str(task_id), "progressUrl": f"{url}/progress", "timeoutSec": claimed.timeout}
-        return {
-            **headers,
-            URL_HEADER: f"{url}/complete",
-            TOKEN_HEADER: callback_token(secret),
-            ATTEMPT_HEADER: json.dumps(facts),
-            **({RESULT_HEADER: "1"} if lease.of else {}),
-        }
+    def _app_for(self, task: StoredStep | CeleryTask, claimed: Claimed) -> Celery:
+        """Return the app of this process. Raises OtherWorkerError if the task needs another one."""
+        app, _ = self._loaded()
+        own_app, needs_app = self._own_app(app), getattr(task, "needs_app", False)
+        name = task.routed_name if isinstance(task, StoredStep | SignatureTask) else task.name
+        if isinstance(task, StoredStep):
+            named_app, is_routed = task.app, task.signature is None
+            if own_app is not None and task.app == (app.main or "celery"):  # a beat can have another name
+                own_app = task.app
+        else:
+            named_app, is_routed = claimed.beat_app, bool(task.queue)
+        has_task = own_app is not None and name in app.tasks
+        self._directory.check(claimed, own_app, name, app=named_app, has_task=has_task, has_queue=is_routed)
+        if own_app is None and needs_app and not is_routed:
+            raise OtherWorkerError(_NEEDS_APP.format(name))
+        if (
+            isinstance(task, StoredStep)
+            and task.app not in (None, own_app)
+            and not task.is_for_broker_of(app)
+        ):
+            raise OtherWorkerError(_NEEDS_BROKER.format(task.app))
+        return app
 
-    def _send_step(self, step: StoredStep, attempt: Attempt) -> Outcome | None:
-        """Send the step of a canvas unless it was sent before; return None if it seems to be lost."""
-        (app, _), claimed = self._loaded(), attempt.claimed
-        own_app = self._own_app(app)
-        if own_app is not None and step.app == (app.main or "celery"):  # a beat can have another name
-            own_app = step.app
-        has_task = own_app is not None and step.routed_name in app.tasks
-        self._directory.check(
-            claimed,
-            own_app,
-            step.routed_name,
-            app=step.app,
-            has_task=has_task,
-            has_queue=step.signature is None,
-        )
-        if own_app is None and step.needs_app:
-            raise OtherWorkerError(_NEEDS_APP.format(step.routed_name))
+    def _send_task(self, task: StoredStep | CeleryTask, attempt: Attempt) -> Outcome:
+        app = self._app_for(task, attempt.claimed)
+        if not isinstance(task, StoredStep):
+            self._send(task, attempt.claimed, attempt.secret)
+            return AwaitCallback(is_tracked=True) if task.completion == "callback" else Succeeded()
         try:
-            if step.signature is None:
-                return self._publish_step(step, claimed, attempt.secret)
+            if task.signature is None:
+                return self._publish_step(task, attempt)
             app.set_current()
             renew_connections()
-            return Succeeded(output=step.first_messages(app))
+            return Succeeded(output=task.first_messages(app))
         except BrokerError:
             raise
         except Exception as error:
             raise _AppError from error
 
-    def _publish_step(self, step: StoredStep, claimed: Claimed, secret: bytes) -> Outcome | None:
+    def _publish_step(self, step: StoredStep, attempt: Attempt, *, is_result: bool = False) -> Outcome:
+        """Send the task of a step, or the task that continues the canvas with its stored result."""
+        non_retryable = ("Exception",) if is_result else step.non_retryable
+        headers = self._headers.of_step(attempt.claimed, attempt.secret, step.id, non_retryable)
+        with self._open_producer(attempt.claimed) as producer:
+            (step.publish_result if is_result else step.publish)(producer, headers)
+        return AwaitCallback(is_tracked=True)
+
+    def _send_probe(self, step: StoredStep, claimed: Claimed) -> bool:
         with self._open_producer(claimed) as producer:
-            if not claimed.is_sent:
-                facts = {
-                    "step": {"nonRetryable": step.non_retryable},
-                    "isRepeated": claimed.lease.attempt > 1,
-                }
-                step.publish(producer, self._headers(claimed, secret, step.id, reports=True, **facts))
-                return AwaitCallback()
-            if not step.may_be_queued(producer):
-                return None
-        delay = timedelta(seconds=min(claimed.timeout, _QUEUE_CHECK_INTERVAL))
-        return Resume(error="the task waits in its queue", delay=delay)
+            may_be_queued = step.may_be_queued(producer)
+            step.publish_probe(producer, self._headers.of_probe(claimed))
+        return may_be_queued
 
     def _open_producer(self, claimed: Claimed) -> AbstractContextManager[Any]:
         return open_producer(self._producers, partial(self._directory.check_message, claimed.namespace))
@@ -293,7 +304,6 @@ class CeleryRunner(Runner):
 
     def _send(self, task: CeleryTask, claimed: Claimed, secret: bytes = b"") -> None:
         app, entries = self._loaded()
-        step = task if isinstance(task, SignatureTask) else None
         app.set_current()
         try:
             renew_connections()
@@ -305,14 +315,15 @@ class CeleryRunner(Runner):
                 )
             if entry is not None and self._missed.has(claimed, clock.now()):
                 raise _MissedTimeError
-            run_id, source = str(claimed.lease.key), entry or step
-            task_id = (source and source.options.get("task_id")) or task_id_of(run_id, self._settings)
+            task_id = self._task_id(entry or task, claimed)
             with self._open_producer(claimed) as producer:
                 # `retry`: what the broker may have is not written again before it answers.
                 common: dict[str, Any] = {
                     "task_id": task_id,
                     "producer": producer,
-                    "headers": self._headers(claimed, secret, task_id, reports=task.completion == "callback"),
+                    "headers": self._headers.of_job(
+                        claimed, secret, task_id, is_tracked=task.completion == "callback"
+                    ),
                     "retry": False,
                 }
                 if entries is not None and entry is not None:
@@ -325,21 +336,6 @@ class CeleryRunner(Runner):
             raise
         except Exception as error:
             raise _AppError from error
-
-    def _send_own_task(self, task: CeleryTask, attempt: Attempt) -> Outcome:
-        """Send the task, or raise OtherWorkerError if it belongs to an app that this process lacks."""
-        (app, _), claimed = self._loaded(), attempt.claimed
-        step = task if isinstance(task, SignatureTask) else None
-        own_app = self._own_app(app)
-        name, is_routed = step.routed_name if step else task.name, bool(task.queue)
-        has_task = own_app is not None and name in app.tasks
-        self._directory.check(
-            claimed, own_app, name, app=claimed.beat_app, has_task=has_task, has_queue=is_routed
-        )
-        if step and step.needs_app and own_app is None and not is_routed:
-            raise OtherWorkerError(_NEEDS_APP.format(name))
-        self._send(task, claimed, attempt.secret)
-        return AwaitCallback() if task.completion == "callback" else Succeeded()
 
     def _entry(self, entries: BeatEntries, task: CeleryTask, claimed: Claimed) -> Any:
         """Return the entry from which the job was made, as it is now, or None. Raises WithdrawnError."""

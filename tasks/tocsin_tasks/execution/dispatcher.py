@@ -182,7 +182,7 @@ class Dispatcher:
 
 def _has_begun(claimed: Claimed, runner: Runner) -> bool:
     """Return whether a claim may continue work that is in progress elsewhere."""
-    return claimed.poll_url is not None or (runner.resumable and claimed.elapsed > 0)
+    return claimed.poll_url is not None or claimed.is_sent or (runner.resumable and claimed.elapsed > 0)
 
 
 async def _start_poison_run(attempt: Attempt, store: RunStore) -> bool:

@@ -75,6 +75,7 @@ class AwaitCallback(Struct, frozen=True, kw_only=True):
     """Work that the target continues until it calls back."""
 
     http_status: int | None = None
+    is_tracked: bool = False  # the Celery hook reports its state meanwhile
 
 
 class Resume(Struct, frozen=True, kw_only=True):
@@ -172,14 +173,16 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
                 poll_url=outcome.url,
             )
         case AwaitCallback():
-            return result(ending=Ending.CALLBACK, http_status=outcome.http_status)
+            return result(
+                ending=Ending.CALLBACK, http_status=outcome.http_status, is_tracked=outcome.is_tracked
+            )
         case Resume() if claimed.poll_url is not None:
             # Without the URL, the next worker would repeat the call.
             poll = Poll(url=claimed.poll_url, delay=outcome.delay)
             return replace(conclude(claimed, poll), error=outcome.error)
         case Resume():
             return result(
-                ending=Ending.RESUME if outcome.begun else Ending.PASS_ON,
+                ending=Ending.RESUME if outcome.begun or claimed.is_sent else Ending.PASS_ON,
                 reason=Reason.RESUMED,
                 error=outcome.error,
                 delay=outcome.delay,

@@ -52,6 +52,9 @@ APPLY_TASK = (
     "tocsin.apply"  # step in which a worker with the app builds the first messages of a stored signature
 )
 _MIN_CRON_DEADLINE = 10.0  # seconds; a shorter one would drop tasks that are sent with the usual delay
+BROKER_KEY = "tocsin-broker"  # in a stored signature; earlier releases would refuse another field of the step
+# In `non_retryable`, this class also stands for the exception of a task that has used up its own retries.
+RETRIES_EXCEEDED = "celery.exceptions.MaxRetriesExceededError"
 NOT_SENT = "not sent: "  # start of the error of a run that is too late, or whose row was just changed
 # Error of a run that the sender has cancelled by its job's catch-up policy.
 MISSED_IN_OUTAGE = (

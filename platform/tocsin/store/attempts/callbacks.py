@@ -5,9 +5,8 @@ deadline (the reaper), or by a cancel, which needs no worker. Each write is cond
 wins. A callback that arrives before the worker has written the hand-over ends the run as well; the worker then finds
 no lease.
 
-The Celery task of a workflow also reports that it waits or has begun (`set_state`), and its timeout counts from the
-last of these reports. If its deadline passes, its token stays valid until the run has ended or a later copy of the
-message has reported: the task may only have waited in its queue, or its report for the API.
+The Celery hook reports in batches (`task_reports`). It uses these callbacks for large results, and in release 0.5.0
+also to report that a task waits or has begun (`set_state`).
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from tocsin.store.runs.manual import run_condition
 from tocsin.store.runs.output import Output
 from tocsin.store.schema.tables import jobs, runs
 from tocsin.store.shards.wakeups import NOTIFY
-from tocsin.store.transitions import attempts, details
+from tocsin.store.transitions import celery_tasks, details
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +68,7 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
     if not hmac.compare_digest(stored_token, token.bytes) or row is None:
         return False
     lease = Lease(key=key, attempt=row.attempt, token=token)
-    result = _result(lease, row, report)
+    result = result_of(lease, row, report)
     if row.has_overlap_policy:
         conn.exec_driver_sql(sql.LOCK_JOBS, ([key.partition], [key.job_id]))
     ((statement, arguments, _),) = results.finish_statements([result])
@@ -100,7 +99,7 @@ def set_state(
         "token": token,
     }
     state = {"has_begun": has_begun, "delay": timedelta(seconds=delay), "note": note}
-    return conn.exec_driver_sql(attempts.TARGET_STATE, arguments | state).rowcount == 1
+    return conn.exec_driver_sql(celery_tasks.TARGET_STATE, arguments | state).rowcount == 1
 
 
 def step_kind(conn: ApiConnection, key: RunKey) -> str | None:
@@ -157,7 +156,8 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
     return conn.exec_driver_sql(details.PROGRESS, arguments).rowcount == 1
 
 
-def _result(lease: Lease, row: Any, report: Report) -> Result:
+def result_of(lease: Lease, row: Any, report: Report) -> Result:
+    """Return the result of an attempt under the retry policy in the row of its run."""
     ending, delay = Ending.SUCCEEDED, timedelta(0)
     if not report.succeeded:
         policy = read_policy(row.policy)

@@ -7,13 +7,14 @@ from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
+from msgspec import convert
 from msgspec.structs import replace
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import Overlap, RunOrigin
 from tocsin.model.tasks.task_kinds import WORKFLOW
-from tocsin.store.attempts.records import Claimed, Lease
+from tocsin.store.attempts.records import Claimed, Lease, SentTask
 from tocsin.store.shards.async_connections import decode_json
 from tocsin.workflows.values.exact_json import task_from_text, task_with_body
 
@@ -74,6 +75,7 @@ def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
         hold=hold,
         is_workflow_job=bool(of_workflow and of_workflow.is_workflow_job),
         is_sent=row.sent_attempt == lease.attempt,
+        sent=row.sent_task and convert(row.sent_task, SentTask),
         start_key=row.start_key,
         first_run_id=own.get("runId"),
     )

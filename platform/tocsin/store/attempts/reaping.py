@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from math import inf
 from typing import Any
 from uuid import UUID
 
+from msgspec.structs import replace
 from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of
+from tocsin.model.delivery import read_delivery
 from tocsin.model.policy import ExpiredLease, Recovery, decide_recovery, read_policy
 from tocsin.model.status import NOT_STOPPED, REPLACED_ERROR, Reason, Suspension
 from tocsin.model.tasks.task_kinds import OWN_QUEUES, WORKFLOW
@@ -96,22 +99,29 @@ def _recover(conn: Connection, days: Days, arguments: dict[str, Any]) -> list[An
 
 def _verdict(run: Any, now: datetime) -> dict[str, Any]:
     """Return the values for `attempts.REAP`."""
-    is_sent = bool(run.reports_start) and run.suspension == Suspension.CALLBACK
-    # The next worker finds out whether the message of such an attempt is lost.
-    is_unreported = is_sent and run.begun_attempt != run.attempt
+    policy, elapsed = read_policy(run.retry_policy), (now - (run.started_at or now)).total_seconds()
+    is_tracked = run.task_kind == "celery" and (run.reports_start or run.delivery is not None)
+    is_sent = is_tracked and run.suspension == Suspension.CALLBACK
+    # The next worker finds out whether the task is lost.
+    is_unreported = (is_sent or run.sent_attempt == run.attempt) and elapsed < (policy.total_sec or inf)
+    delivery = read_delivery(run.delivery)
+    delivery = replace(delivery, silent_since=now) if is_sent else delivery
     has_started = run.attempt_started_at is not None
     lease = ExpiredLease(
         kind=run.task_kind,
         reason=Reason.TIMEOUT if run.deadline_at and run.deadline_at <= now else Reason.LEASE_EXPIRED,
         attempt=run.attempt - (run.past_attempts or 0),
-        elapsed=(now - (run.started_at or now)).total_seconds(),
+        elapsed=elapsed,
         cancel_requested=run.cancel_requested,
         has_begun=has_started and not is_unreported,
         is_polling=run.poll_url is not None,
         deaths=(run.deaths or 0) + has_started if run.task_kind == WORKFLOW else None,
     )
-    recovery = decide_recovery(read_policy(run.retry_policy), lease)
-    reason, error = lease.reason, _error(run, lease.reason)
+    recovery = decide_recovery(policy, lease)
+    reason, error = (
+        lease.reason,
+        "the reports of the task are missing" if is_unreported else _error(run, lease.reason),
+    )
     if recovery is Recovery.CANCEL:
         reason, error = (
             (Reason.REPLACED, REPLACED_ERROR) if run.reason == Reason.REPLACED else (Reason.CANCELLED, error)
@@ -124,6 +134,7 @@ def _verdict(run: Any, now: datetime) -> dict[str, Any]:
         "deaths": lease.deaths,
         "sent_tokens": run.lease_token if is_sent else run.sent_token,
         "sent_attempts": run.attempt if is_unreported else run.sent_attempt,
+        "deliveries": delivery.stored() if is_tracked else None,
     }
 
 

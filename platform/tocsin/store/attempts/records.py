@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from tocsin.ids import RunKey
+from tocsin.model.delivery import Delivery
 from tocsin.model.job import RetryPolicy
 from tocsin.model.policy import read_policy
 from tocsin.model.status import Reason, Suspension
@@ -28,6 +29,25 @@ class Lease(Struct, frozen=True, kw_only=True):
     of: RunKey | None = None  # the workflow that started this run and gets its result
     is_workflow: bool = False
     on_request: bool = False  # a caller has started the run, and may be waiting for its end
+
+
+class SentTask(Struct, frozen=True, kw_only=True):
+    """Celery task that an earlier claim of the run has sent."""
+
+    claimed_at: datetime  # of the present claim
+    delivery: Delivery = Delivery()
+    token: UUID | None = None  # of its expired lease
+    is_running: bool = False  # according to its last report
+
+    @property
+    def silence(self) -> float:
+        """Seconds since its lease has expired."""
+        return (self.claimed_at - (self.delivery.silent_since or self.claimed_at)).total_seconds()
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether a later message of its queue has reached a Celery worker."""
+        return self.token is not None and self.delivery.overtaken_token == self.token
 
 
 class Claimed(Struct, frozen=True, kw_only=True):
@@ -74,7 +94,8 @@ class Claimed(Struct, frozen=True, kw_only=True):
         None  # `pause` or `cancel`: an unread request to the workflow that has created this run
     )
     is_workflow_job: bool = False  # a workflow of a declared job: neither a started one nor a child
-    is_sent: bool = False  # this attempt was sent before, and its target has not reported its start
+    is_sent: bool = False  # this attempt was sent before, and its lease has expired
+    sent: SentTask | None = None
     start_key: str | None = None  # see `store/workflows/starting`
     first_run_id: str | None = None  # idempotency key of a workflow's step; see `workflows/engine/identity`
 
@@ -163,6 +184,7 @@ class Result(Struct, frozen=True, kw_only=True):
     release: str | None = None  # whose workers get the run, for PASS_ON
     poll_url: str | None = None  # URL to poll, for POLL
     sent_secrets: bytes | None = None  # secrets sent to the target, for POLL and CALLBACK
+    is_tracked: bool = False  # for CALLBACK: the target is a Celery task
     output: Output | None = None
     deferred_ms: int | None = None  # since the end of the attempt, if the worker has deferred the result
     workflow_task: WorkflowTask | None = None  # decisions of a workflow task, with any ending

@@ -114,6 +114,7 @@ async def _await_callbacks(conn: Connection, waiting: Sequence[Result]) -> set[R
     arguments = lease_arguments(held)
     arguments["http_statuses"] = [result.http_status for result in waiting]
     arguments["sent"] = [result.sent_secrets for result in waiting]
+    arguments["deliveries"] = text_array("{}" if result.is_tracked else None for result in waiting)
     async with session_settings(conn):
         cursor = await conn.execute(days_of(held).bind(attempts.AWAIT_CALLBACK), arguments)
     return {RunKey(job, to_micros(at)) for job, at in await cursor.fetchall()}

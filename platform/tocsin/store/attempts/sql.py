@@ -51,7 +51,7 @@ ORDER BY r.lease_expires_at LIMIT %(limit)s
 LOCK_EXPIRED = """
 SELECT r.job_id, r.scheduled_at, r.task_kind, r.attempt, r.past_attempts, r.cancel_requested, r.reason, r.deaths,
        r.suspension, r.lease_owner, r.lease_token, r.started_at, r.attempt_started_at, r.deadline_at, r.poll_url,
-       r.begun_attempt, r.sent_attempt, r.sent_token, r.own ? 'reportsStart' AS reports_start,
+       r.begun_attempt, r.sent_attempt, r.sent_token, r.delivery, r.own ? 'reportsStart' AS reports_start,
        coalesce(r.own, j.definition) -> 'retryPolicy' AS retry_policy,
        CASE WHEN r.own IS NULL AND r.changed_task IS NULL THEN j.task_kind ELSE r.task_kind END AS next_kind
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tokens)s::uuid[])

@@ -206,12 +206,11 @@ runs = Table(
     Column("changed_task", JSON(none_as_null=True)),
     Column("task_patches", JSON(none_as_null=True)),  # which each attempt applies to the task of the job
     Column("deferred_ms", SmallInteger),  # from the end of the call to `finished_at`, if the worker was busy
-    # Of a target that reports its start; see `attempts/callbacks.py`.
-    Column("begun_attempt", Integer),  # attempt that the target is executing
-    Column("sent_attempt", Integer),  # attempt that was sent, and had not begun at its deadline
-    Column(
-        "sent_token", UUID(as_uuid=True)
-    ),  # token of the last expired lease, valid until the target reports with any token
+    # Of a Celery task that the run waits for; see `attempts/task_reports.py`.
+    Column("begun_attempt", Integer),  # attempt that a Celery worker is executing
+    Column("sent_attempt", Integer),  # attempt that was sent, and whose lease has expired
+    Column("sent_token", UUID(as_uuid=True)),  # token of that lease, valid until a later copy begins
+    Column("delivery", JSONB),  # last reported state; see `model/delivery.py`
     Column("begun_task", JSON),  # `task` of the job before an edit, and the `attempt` that continues with it
     Column("traceback", JSON),  # of `error`: a text, or the envelope of a codec
     Column("account", JSONB),  # waits and earlier executions, only appended to; see `model/account.py`

@@ -10,6 +10,7 @@ planner would choose the index of running runs, because that was empty when stat
 every running run with every key.
 """
 
+from tocsin.model.delivery import INQUIRY_SECONDS
 from tocsin.model.job import CatchUpPolicy
 from tocsin.model.status import REPLACED_ERROR
 from tocsin.model.tasks.polling import LAST_POLL_SECONDS
@@ -25,7 +26,7 @@ _REPLACED = f"'{REPLACED_ERROR}'"
 
 # Index: attempts_pkey. A run that has lost two workers is not marked as started: its worker does that when it begins
 # (START_POISON_RUN). A resumed attempt keeps its start, so each worker knows how long the attempt has been passed on.
-_ATTEMPT_START = """CASE WHEN r.poll_url IS NOT NULL THEN r.attempt_started_at
+_ATTEMPT_START = """CASE WHEN r.poll_url IS NOT NULL OR r.sent_attempt = r.attempt THEN r.attempt_started_at
     WHEN coalesce(r.deaths, CASE WHEN r.attempt < 3 THEN 0 ELSE (
         SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
         AND l.scheduled_at = r.scheduled_at AND ON_DAYS(l.scheduled_at) AND l.reason = 'lease_expired') END) < 2
@@ -33,7 +34,8 @@ _ATTEMPT_START = """CASE WHEN r.poll_url IS NOT NULL THEN r.attempt_started_at
 # A stuck workflow keeps its problem while a worker tries it, so that counts and alerts do not flap.
 _STAYS_STUCK = """r.reason = 'handed_over' AND r.task_kind = 'workflow' AND r.suspension IS NULL
     AND r.attempt_started_at < c.now - interval '5 s'"""
-_DEADLINE = f"""greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds' END, least(
+_DEADLINE = f"""greatest(CASE WHEN r.poll_url IS NOT NULL THEN c.now + interval '{LAST_POLL_SECONDS} seconds'
+    WHEN r.sent_attempt = r.attempt THEN c.now + interval '{INQUIRY_SECONDS} seconds' END, least(
     coalesce(r.poll_until, c.now + {time_limits.timeout("j")} + {time_limits.stop_grace("j")}),
     coalesce(r.started_at, c.now) + {time_limits.total("j")} + {time_limits.stop_grace("j")}))"""
 # Index: triggers_job.
@@ -42,6 +44,8 @@ _NEXT_RUN_IN = """CASE WHEN j.overlap = 'skip' AND r.upstreams IS NULL THEN (
     WHERE t.partition_id = r.partition_id AND t.job_id = r.job_id AND t.kind = 'schedule' LIMIT 1) END"""
 _JOB_FIELDS = f"""CASE WHEN j.task_kind IN ({sql_list(lambda kind: kind.reads_job)}) THEN jsonb_build_object(
     'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp', 'labels', j.labels)::text END"""
+_SENT_TASK = """CASE WHEN r.sent_token IS NOT NULL OR r.delivery IS NOT NULL THEN json_strip_nulls(json_build_object(
+    'token', r.sent_token, 'delivery', r.delivery, 'is_running', r.begun_attempt = r.attempt, 'claimed_at', c.now)) END"""
 # What an attempt needs of its job `j`: the columns to read, and the facts to return from them.
 JOB_COLUMNS = f"""j.name, j.namespace, j.owner, j.pool, j.task_kind, j.timeout_us, j.gate, j.overlap, j.definition,
            CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body, {_JOB_FIELDS} AS job"""
@@ -71,22 +75,26 @@ RETURNING j.n, {JOB_FACTS},
     coalesce(r.own ->> 'task', j.definition ->> 'task') AS task, (r.own - 'task')::text AS own,
     r.origin, r.limited, r.cancel_requested, r.past_attempts, r.deaths, r.sent_secrets, r.sent_attempt, r.poll_url,
     r.kept_time, r.stands_for, r.repeats, r.upstreams, r.begun_task, r.changed_task, r.task_patches, r.release,
-    r.is_pinned, r.start_key, {IS_LATE_ON_PURPOSE} AS late_on_purpose, {_NEXT_RUN_IN} AS next_run_in,
+    r.is_pinned, r.start_key, {_SENT_TASK} AS sent_task,
+    {IS_LATE_ON_PURPOSE} AS late_on_purpose, {_NEXT_RUN_IN} AS next_run_in,
     date_part('epoch', r.started_at - r.scheduled_at) AS lateness, date_part('epoch', c.now - r.started_at) AS elapsed,
     date_part('epoch', c.now - r.attempt_started_at) AS attempt_age, date_part('epoch', c.now - {DUE_AT}) AS start_delay,
     date_part('epoch', r.poll_until - c.now) AS poll_left, r.task_kind = 'workflow' OR r.own IS NOT NULL AS is_of_workflow
 """
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. Repeating it changes nothing.
-# A run with a cancel request does not await a callback, because no worker would see the request.
+# A run with a cancel request does not await a callback, because no worker would see the request. A Celery worker can
+# report before this statement, and its lease then stays.
 AWAIT_CALLBACK = f"""
 WITH held AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
-                         %(tokens)s::uuid[], %(http_statuses)s::int2[], %(sent)s::bytea[])
-                  AS a (partition_id, job_id, scheduled_at, attempt, token, http_status, sent)
+                         %(tokens)s::uuid[], %(http_statuses)s::int2[], %(sent)s::bytea[], %(deliveries)s::jsonb[])
+                  AS a (partition_id, job_id, scheduled_at, attempt, token, http_status, sent, delivery)
     ORDER BY partition_id, job_id, scheduled_at
 )
-UPDATE runs r SET lease_expires_at = r.deadline_at, http_status = h.http_status, sent_secrets = h.sent,
+UPDATE runs r SET lease_expires_at = CASE WHEN r.suspension = 'callback' THEN r.lease_expires_at ELSE r.deadline_at END,
+       begun_attempt = CASE WHEN r.suspension = 'callback' THEN r.begun_attempt END, sent_attempt = NULL,
+       delivery = coalesce(r.delivery, h.delivery), http_status = h.http_status, sent_secrets = h.sent,
        suspension = 'callback', lease_owner = {earlier_releases.CALLBACK_OWNER}
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
@@ -120,7 +128,8 @@ RETURNING e.n, r.status, r.limited AS has_overlap_policy
 # Index: runs_pkey of the scheduled days. For endings that FINISH_ROW_ONLY does not cover. Cost: two probes and one
 # new row version per run; for a retry also one row in attempts and one in triggers, for a resumed attempt only the
 # trigger; one row per output. Outputs are joined by number (`n`), so that their bytes are neither sorted nor kept in
-# a CTE. The caller has decided the status; only a cancel request, which may be newer, prevents a continuation.
+# a CTE. The caller has decided the status; only a cancel request, which may be newer, prevents a continuation. So
+# does the report of a Celery worker that has a task whose sending seemed to fail.
 FINISH = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT a.*, r.attempt_started_at, r.lease_owner, r.job_version, r.own IS NULL AS is_of_job,
@@ -133,6 +142,7 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
                                next_attempt, delay, has_started, poll_url, sent, traceback, suspension, release, n)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.job_id AND r.scheduled_at = a.scheduled_at
     WHERE ON_DAYS(r.scheduled_at) AND r.attempt = a.attempt AND r.lease_token = a.token
+      AND (r.suspension = 'callback' AND a.ending = 'scheduled' AND a.reason <> 'reported') IS NOT TRUE
     ORDER BY r.partition_id, r.job_id, r.scheduled_at
     FOR NO KEY UPDATE OF r
 ), history AS (
@@ -179,8 +189,8 @@ WITH verdict AS MATERIALIZED (
     SELECT r.*, v.* FROM unnest(
         %(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(recoveries)s::text[],
         %(reasons)s::text[], %(errors)s::text[], %(kinds)s::text[], %(deaths)s::int4[], %(sent_tokens)s::uuid[],
-        %(sent_attempts)s::int4[]
-    ) AS v (part, job, at, recovery, new_reason, new_error, kind, new_deaths, new_sent_token, new_sent_attempt)
+        %(sent_attempts)s::int4[], %(deliveries)s::jsonb[]
+    ) AS v (part, job, at, recovery, new_reason, new_error, kind, new_deaths, new_sent_token, new_sent_attempt, new_delivery)
     CROSS JOIN LATERAL (
         SELECT attempt, attempt_started_at, lease_owner, own IS NULL AS is_of_job FROM runs r
         WHERE r.partition_id = v.part AND r.job_id = v.job AND r.scheduled_at = v.at AND ON_DAYS(r.scheduled_at) LIMIT 1) r
@@ -194,7 +204,7 @@ WITH verdict AS MATERIALIZED (
     ON CONFLICT (partition_id, job_id, scheduled_at) DO UPDATE SET failed_at = excluded.failed_at
 )
 UPDATE runs r SET status = CASE v.recovery WHEN 'fail' THEN 'failed' WHEN 'cancel' THEN 'cancelled' ELSE 'queued' END,
-    attempt = r.attempt + (v.recovery = 'retry')::int, task_kind = v.kind, deaths = v.new_deaths,
+    attempt = r.attempt + (v.recovery = 'retry')::int, task_kind = v.kind, deaths = v.new_deaths, delivery = v.new_delivery,
     reason = v.new_reason, error = v.new_error, sent_token = v.new_sent_token, sent_attempt = v.new_sent_attempt,
     poll_url = CASE WHEN v.recovery = 'resume' THEN r.poll_url END,
     poll_until = CASE WHEN v.recovery = 'resume' THEN r.poll_until END,
@@ -263,18 +273,4 @@ FROM missed m
 WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND r.scheduled_at = m.scheduled_at
   AND ON_DAYS(r.scheduled_at)
 RETURNING r.job_id, r.scheduled_at
-"""
-
-# Index: runs_pkey, jobs_pkey. The target reports that it has the attempt, which restarts the timeout after `delay`. With
-# the token of an expired lease it takes the run back, so that any later copy of its message is refused.
-TARGET_STATE = f"""
-UPDATE runs r SET status = 'running', lease_token = %(token)s, sent_token = NULL, sent_attempt = NULL,
-       begun_attempt = CASE WHEN %(has_begun)s THEN r.attempt END, progress_note = coalesce(%(note)s, r.progress_note),
-       suspension = 'callback', lease_owner = {earlier_releases.CALLBACK_OWNER}, reason = NULL, error = NULL,
-       (deadline_at, lease_expires_at) = (SELECT until, until FROM least(
-           clock_timestamp() + %(delay)s + {time_limits.timeout("j")}, r.started_at + {time_limits.total("j")}) until)
-FROM jobs j
-WHERE r.partition_id = %(partition)s AND r.job_id = %(job)s AND r.scheduled_at = %(scheduled_at)s
-  AND j.partition_id = r.partition_id AND j.job_id = r.job_id AND NOT r.cancel_requested
-  AND (r.lease_token = %(token)s OR (r.sent_token = %(token)s AND r.status IN ('scheduled', 'queued', 'running')))
 """

@@ -46,7 +46,7 @@ LOCKED_RUNS = f"""live AS MATERIALIZED (
 KEEP_TASKS = f"""
 WITH {EDITS}, {LOCKED_RUNS}, begun AS (
     SELECT *, greatest(attempt, coalesce(past_attempts, 0) + 1) AS number FROM live r
-    WHERE status = 'running' OR poll_url IS NOT NULL OR is_other_kind AND CASE
+    WHERE status = 'running' OR poll_url IS NOT NULL OR sent_attempt = attempt OR is_other_kind AND CASE
         WHEN was_workflow THEN EXISTS (SELECT FROM workflow_events x WHERE {_THAT_RUN})
                                OR EXISTS (SELECT FROM workflow_inbox x WHERE {SAME_RUN} AND kind = 'repair')
         ELSE reason = 'handed_over' AND task_kind IN ({sql_list(lambda kind: kind.is_adopted)}) END

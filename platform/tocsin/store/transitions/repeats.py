@@ -44,6 +44,7 @@ UPDATE runs r SET status = 'scheduled', past_attempts = h.attempt, attempt = CAS
        attempt_started_at = NULL, finished_at = NULL, lease_owner = NULL, output = NULL, output_type = NULL,
        poll_url = NULL, poll_until = NULL, progress = NULL, progress_note = NULL, traceback = NULL,
        release = NULL, is_pinned = NULL, cancel_requested = false, deaths = NULL, deferred_ms = NULL,
+       sent_token = NULL, sent_attempt = NULL, delivery = NULL,
        account = {accounts.appended(accounts.again("%(by)s::text"))},
        origin = CASE %(by)s::text WHEN 'backfill' THEN 'backfill' ELSE h.origin END,
        tier = CASE %(by)s::text WHEN 'backfill' THEN 'batch' ELSE h.tier END,

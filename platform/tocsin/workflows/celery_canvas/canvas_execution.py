@@ -16,22 +16,25 @@ import logging
 import zlib
 from base64 import b64decode
 from collections import defaultdict, deque
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from math import inf
 from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 
-from tocsin.model.tasks.celery_task import APPLY_TASK, CHORD_TASK, FAILURE_TASK
+from tocsin.model.tasks.celery_task import APPLY_TASK, CHORD_TASK, FAILURE_TASK, RETRIES_EXCEEDED
 from tocsin.workflows.engine.decisions import LOGGER_NAME
 from tocsin.workflows.engine.execution import current
 from tocsin.workflows.errors import ActivityError, PermanentError
 from tocsin.workflows.options import ActivityOptions, changed
 
-OPTIONS = changed(ActivityOptions(), {"timeout": "1h", "max_attempts": 3}, "a Celery task")
-NO_HEARTBEAT = "heartbeat has no effect, because Celery tasks send none: remove it, and set timeout"
+OPTIONS = changed(ActivityOptions(), {"timeout": "1h"}, "a Celery task")
+NO_HEARTBEAT = (
+    "heartbeat has no effect, because the Celery worker sends the heartbeats of its tasks: remove it"
+)
 MAX_RECORDING_BYTES = 256 * 1024 * 1024  # after decompression
+BATCH_MESSAGES, BATCH_INTERVAL = 100, 0.5  # and seconds; replays depend on both
 Message = dict[str, Any]
 Payload = list[Any]  # a value as a serializer of kombu has written it
 _OF_WORKFLOW = ("countdown", "eta", "hasFollowers")  # fields of a message that its sender does not need
@@ -50,6 +53,8 @@ class CanvasExecution:
     """Steps of one canvas."""
 
     def __init__(self, options: ActivityOptions) -> None:
+        if "max_attempts" not in options.retry_policy.model_fields_set:
+            options = options.model_copy(update={"non_retryable": (*options.non_retryable, RETRIES_EXCEEDED)})
         self._workflow, self._options = current("workflow.task"), options
         self._steps: deque[asyncio.Task[None]] = deque()
         self._chords: dict[str, _Chord] = defaultdict(_Chord)
@@ -88,8 +93,11 @@ class CanvasExecution:
 
     def _follow(self, recording: Mapping[str, Any], source: Message | None) -> None:
         """Start the steps of a recording. `source` is the message of the task that has made it."""
-        for message in recording["messages"]:
-            self._start(self._run_step(message))
+        messages = recording["messages"]
+        if len(messages) > BATCH_MESSAGES and self._workflow.patched("tocsin: batches of Celery tasks"):
+            self._start(self._start_in_batches(messages))
+        else:
+            self._start_all(messages)
         for change in recording.get("chords", ()):
             chord = self._chords[change["group"]]
             chord.body, chord.nesting = change.get("body", chord.body), change.get("nesting", chord.nesting)
@@ -103,6 +111,19 @@ class CanvasExecution:
 
     def _start(self, step: Coroutine[Any, Any, None]) -> None:
         self._steps.append(asyncio.create_task(step))
+
+    def _start_all(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            self._start(self._run_step(message))
+
+    async def _start_in_batches(self, messages: Sequence[Message]) -> None:
+        """Start a batch in each turn of the workflow, so that other runs get between the batches.
+
+        A batch does not wait for the end of the one before it, which would limit the parallel tasks of a group.
+        """
+        for first in range(0, len(messages), BATCH_MESSAGES):
+            await asyncio.sleep(BATCH_INTERVAL if first else 0)
+            self._start_all(messages[first : first + BATCH_MESSAGES])
 
     async def _run_step(self, message: Message) -> None:
         eta = message.get("eta") and datetime.fromisoformat(message["eta"])

@@ -14,6 +14,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
+from tocsin.model.tasks.celery_task import BROKER_KEY
 from tocsin.workflows.celery_canvas import celery_values, planned_canvas
 from tocsin.workflows.celery_canvas.canvas_execution import NO_HEARTBEAT, CanvasExecution
 from tocsin.workflows.engine.execution import current
@@ -56,8 +57,9 @@ def stored(signature: Any) -> dict[str, Any]:
     app = getattr(signature, "app", None)
     name = (app.main or "celery") if app is not None and hasattr(app, "_tocsin_tracker") else None
     document = celery_values.encode_signature(signature)
+    address_of = getattr(getattr(app, "_tocsin_tracker", None), "broker_address", None)
     return {
-        "signature": json.dumps(document),
+        "signature": json.dumps(document | ({BROKER_KEY: address_of(app)} if address_of else {})),
         "app": name,
         "needsApp": app is not None and _has_routes(app, document),
     }

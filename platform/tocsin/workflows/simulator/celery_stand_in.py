@@ -32,8 +32,7 @@ def execute(step: dict[str, Any], stand_in: Callable[..., Any] | None) -> Any:
         task = app.tasks[step["name"]]
     else:
         task = _replaced_task(app, stand_in, step, envelope)
-    attempt = {steps.ATTEMPT_HEADER: json.dumps({"taskId": step["id"], "step": {}})}
-    request = headers | embedded | attempt | {"is_eager": True, "delivery_info": envelope}
+    request = headers | embedded | {"is_eager": True, "delivery_info": envelope}
     if stand_in is None:
         return _trace(task, args, kwargs, request)
     # Celery calls most errbacks without a message, and has no public way to replace that.
@@ -61,7 +60,10 @@ def _trace(task: Any, args: Any, kwargs: Any, request: dict[str, Any]) -> Any:
     steps.prepare(task)
     tracer = import_module("celery.app.trace").build_tracer(task.name, task, eager=True, app=task.app)
     step = steps.Step(task, stores_results=False)
-    with step.entered():
+    attempt = _hook("headers").Attempt(
+        request["id"], request["id"], {}, {"step": {}}, is_reported=True, is_continued=True
+    )
+    with attempt.entered(), step.entered():
         outcome = tracer(request["id"], args, kwargs, request)
     state = outcome.info.state if outcome.info else "SUCCESS"
     if state == "SUCCESS" or step.is_replaced:
@@ -77,6 +79,7 @@ def _trace(task: Any, args: Any, kwargs: Any, request: dict[str, Any]) -> Any:
         "traceback": outcome.retval.traceback,
         "exception": celery_values.encode(task.backend.prepare_exception(error, "json")),
     }
+    error.tocsin_has_used_retries = attempt.has_used_retries
     raise error
 
 

@@ -19,7 +19,7 @@ from uuid import uuid4
 
 from tocsin.model.policy import Failure, decide_retry
 from tocsin.model.status import Reason
-from tocsin.model.tasks.celery_task import is_step_of_canvas
+from tocsin.model.tasks.celery_task import RETRIES_EXCEEDED, is_step_of_canvas
 from tocsin.model.tasks.task import KINDS
 from tocsin.schedules import values as durations
 from tocsin.workflows import hooks
@@ -107,7 +107,9 @@ def execute(
                 if attempt <= _LOGGED_ATTEMPTS:
                     log_activity_failure(logger, request.data["name"], info.run_id, attempt, exception)
                 error = _failure(exception)
-                if is_permanent(exception, options.non_retryable):
+                has_used_retries = getattr(exception, "tocsin_has_used_retries", False)
+                is_exhausted = has_used_retries and RETRIES_EXCEEDED in options.non_retryable
+                if is_exhausted or is_permanent(exception, options.non_retryable):
                     return total + duration, {"reason": "permanent", **error}
         total += duration
         retry = decide_retry(options.retry_policy, attempt, failure, 1.0, total.total_seconds())

@@ -1,0 +1,119 @@
+"""State of a Celery task that a run waits for, and the effect of a worker's report on that state. Pure.
+
+Such an attempt has two limits. Its *deadline* is for a slow task: a heartbeat after the deadline fails the run,
+without a retry, since the task still runs. Its *lease* is for a dead task: when the lease expires, a tocsin worker
+looks for evidence of a loss (`celery_tasks/inquiry`).
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Any, Literal
+from uuid import UUID
+
+import msgspec
+from msgspec import Struct
+
+INQUIRY_SECONDS = 30  # maximum time of an inquiry, whatever the attempt's timeout
+# `starting` asks for permission. `queued`: the worker has returned the task to the broker, as for a retry.
+State = Literal["received", "starting", "running", "queued"]
+
+
+class Verdict(StrEnum):
+    """Response to a report."""
+
+    ACCEPTED = "accepted"
+    REFUSED = "refused"  # the run does not wait for this message
+    DUPLICATE = "duplicate"  # another delivery of this message is running
+    UNAVAILABLE = "unavailable"  # the report must be repeated
+
+
+class Delivery(Struct, frozen=True, kw_only=True, omit_defaults=True, rename="camel"):
+    """Content of the column `delivery`."""
+
+    token: UUID | None = None  # of the message that the following four fields describe
+    state: State | None = None
+    holder: str = ""
+    sequence: int = 0
+    has_lease: bool = False
+    has_begun: bool = False  # any message of the run
+    silent_since: datetime | None = None  # when the lease expired
+    overtaken_token: UUID | None = None  # of a message whose probe has arrived before it
+
+    def of_message(self, token: UUID | None) -> Delivery:
+        """Return the state of the message with this token."""
+        return self if self.token == token else Delivery(has_begun=self.has_begun)
+
+    def stored(self) -> str:
+        """Return the JSON for the column."""
+        return msgspec.json.encode(self).decode()
+
+
+def read_delivery(stored: Any) -> Delivery:
+    """Return the delivery in a value of the column, which may be NULL."""
+    return msgspec.convert(stored or {}, Delivery)
+
+
+class Progress(Struct, frozen=True, kw_only=True):
+    """State that a Celery worker reports."""
+
+    state: State
+    holder: str  # ID of one delivery of a message
+    sequence: int = 0  # rises with each message that the task sends for itself
+    delay: timedelta = timedelta(0)  # until a waiting task is due
+    lease: timedelta  # within which the next heartbeat follows
+    has_lease: bool  # False: a missing heartbeat is no sign of a loss
+
+
+class AwaitedAttempt(Struct, frozen=True, kw_only=True):
+    """State of an attempt. Both times are None if its lease has been reaped."""
+
+    delivery: Delivery
+    deadline: datetime | None = None
+    lease_end: datetime | None = None
+
+
+def decide_progress(
+    attempt: AwaitedAttempt,
+    token: UUID,
+    report: Progress,
+    now: datetime,
+    timeout: timedelta,
+    total_end: datetime | None,
+) -> AwaitedAttempt | Verdict:
+    """Return the new state of the attempt, or the verdict on a report that changes nothing."""
+    before = attempt.delivery.of_message(token)
+    is_same_holder, was_running = report.holder == before.holder, before.state == "running"
+    is_leased = was_running and before.has_lease and (attempt.lease_end or now) > now
+    if is_leased and not is_same_holder and report.sequence <= before.sequence:
+        return Verdict.DUPLICATE
+    is_late = report.sequence < before.sequence or (is_same_holder and before.state == "queued")
+    if is_late and report.state != "starting":
+        return Verdict.ACCEPTED
+    state, has_lease = "running" if report.state == "starting" else report.state, report.has_lease
+    if state == "received" and is_same_holder and was_running:
+        # The worker's main process learns of a start later than the API.
+        state, has_lease = "running", before.has_lease
+    deadline = now + report.delay + timeout
+    if (
+        was_running
+        and state == "running"
+        and report.state != "starting"
+        and report.sequence == before.sequence
+    ):
+        deadline = attempt.deadline or deadline
+    deadline, lease_end = min(deadline, total_end or deadline), now + report.delay + report.lease
+    if state != "running":
+        lease_end = min(lease_end, deadline) if has_lease else deadline
+    elif not has_lease:
+        lease_end = max(lease_end, deadline)
+    delivery = Delivery(
+        token=token,
+        state=state,
+        holder=report.holder,
+        sequence=report.sequence,
+        has_lease=has_lease,
+        has_begun=before.has_begun or state == "running",
+    )
+    return AwaitedAttempt(delivery=delivery, deadline=deadline, lease_end=lease_end)
