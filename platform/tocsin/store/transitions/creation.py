@@ -299,6 +299,7 @@ FROM started
 
 # Index: runs_pkey of the scheduled days. Inserts activities and children of workflows as runs; after STORE_TASKS, in the same
 # transaction. Those with a token are executed by the worker of their workflow, the others are queued.
+# The hidden job lacks the workflow's arguments, which each claim of a child would have to decompress.
 START_CHILDREN = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERIALIZED (
     SELECT r.partition_id, a.job_id, r.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
@@ -314,9 +315,12 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERI
 ), hidden AS (
     INSERT INTO jobs (partition_id, job_id, namespace, name, owner, labels, definition, task_kind, tier, pool, timeout_us, overlap,
                       max_running, queue_limit, deleted_at)
-    SELECT DISTINCT ON (w.job_id) j.partition_id, w.job_id, j.namespace, j.name, coalesce(w.owner, j.owner),
-           j.labels || coalesce(w.labels, '{{}}'), j.definition, 'workflow', j.tier, coalesce(w.pool, j.pool), j.timeout_us, 'allow', j.max_running, j.queue_limit, c.now
-    FROM children w JOIN jobs j ON j.partition_id = w.partition_id AND j.job_id = w.of_job, clock c
+    SELECT j.partition_id, w.job_id, j.namespace, j.name, coalesce(w.owner, j.owner),
+           j.labels || coalesce(w.labels, '{{}}'), j.definition #- '{{task,workflow,args}}' #- '{{task,workflow,kwargs}}',
+           'workflow', j.tier, coalesce(w.pool, j.pool), j.timeout_us, 'allow', j.max_running, j.queue_limit, c.now
+    FROM (SELECT DISTINCT ON (job_id) partition_id, job_id, of_job, owner, labels, pool FROM children) w
+    JOIN jobs j ON j.partition_id = w.partition_id AND j.job_id = w.of_job, clock c
+    WHERE NOT EXISTS (SELECT FROM jobs h WHERE h.partition_id = w.partition_id AND h.job_id = w.job_id OFFSET 0)
     ON CONFLICT DO NOTHING
 ), known AS (
     INSERT INTO workflow_jobs (partition_id, job_id, sort) SELECT DISTINCT partition_id, job_id, 'hidden' FROM children

@@ -115,7 +115,7 @@ def child_arguments(
         "owner": with_owner.owner,
         "lease": with_owner.lease,
         "own_jobs": [own_run(key, 0).job_id for key, _ in children],
-        "owns": [to_text(_stored_definition(key, child)) for key, child in children],
+        "owns": text_array(to_text(_stored_definition(key, child)) for key, child in children),
         "own_tokens": [child.token for _, child in children],
         "own_attempts": [child.attempt for _, child in children],
     }
