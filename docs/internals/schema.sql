@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0069. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0070. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -175,10 +175,12 @@ CREATE TABLE runs (
     suspension text,  -- a Suspension: why no worker executes the current attempt; NULL once it has ended
     task_patches json,  -- which each attempt applies to the task of the job
     deferred_ms smallint,  -- from the end of the call to `finished_at`, if the worker was busy
-    -- Of a target that reports its start; see `attempts/callbacks.py`. attempt that the target is executing
+    -- Of a Celery task that the run waits for; see `attempts/task_reports.py`. attempt that a Celery worker is
+    -- executing
     begun_attempt integer,
-    sent_attempt integer,  -- attempt that was sent, and had not begun at its deadline
-    sent_token uuid,  -- token of the last expired lease, valid until the target reports with any token
+    sent_attempt integer,  -- attempt that was sent, and whose lease has expired
+    sent_token uuid,  -- token of that lease, valid until a later copy begins
+    delivery jsonb,  -- last reported state; see `model/delivery.py`
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- For store/schema/kept_runs.py (LATE, _IN_RETENTION).

@@ -1,7 +1,8 @@
-"""Celery app whose tasks record each execution in Redis, and generated canvases of these tasks."""
+"""Monitored Celery app whose tasks record each execution in Redis, and generated canvases of these tasks."""
 
 from __future__ import annotations
 
+import ctypes
 import os
 import pickle
 import random
@@ -16,6 +17,7 @@ from celery import Celery, Task, chain, chord, group, signals
 from celery.exceptions import Ignore, Reject
 from kombu.serialization import register
 
+import monitors
 import tocsin_tasks
 
 QUEUES = ("default", "billing", "gpu", "mail")
@@ -181,10 +183,31 @@ def make_app(broker: str, redis_url: str) -> Celery:
         return [{"mail": f"customer{number}@example.com", "id": number} for number in range(count)]
 
     @task
-    def gated(self, *, case):
+    def gated(self, *, case, stops=False):
         record(self, case)
-        store.blpop([f"{case}-gate"])
+        while not store.blpop([f"{case}-gate"], timeout=1):
+            pass
+        if stops:
+            self.request.chain = None
         return "done"
+
+    @task
+    def hold_gil(self, *, case):
+        record(self, case)
+        ctypes.PyDLL(None).pause()
+
+    def circle(self):
+        """Keep the queue busy."""
+        self.delay()
+        store.blpop(["circle-gate"], timeout=0.1)
+
+    task(circle, ignore_result=True)
+
+    def insist(self, *, case):
+        record(self, case)
+        raise DeclinedError
+
+    task(insist, autoretry_for=(DeclinedError,), retry_kwargs={"max_retries": 2, "countdown": 0})
 
     @app.task(name="errback", shared=False)
     def errback(request, error, traceback, *, case):
@@ -209,7 +232,7 @@ def make_app(broker: str, redis_url: str) -> Celery:
     }
     for signal, receiver in app.receivers.items():
         signal.connect(receiver)
-    return tocsin_tasks.track(app)
+    return app if "CANVAS_NO_HOOK" in os.environ else tocsin_tasks.track(app)
 
 
 class Generator:
@@ -309,5 +332,15 @@ class Generator:
 
 
 if "CANVAS_REDIS" in os.environ:
-    app = make_app(os.environ["TOCSIN_BROKER_URL"], os.environ["CANVAS_REDIS"])
+    if "CANVAS_TWO_PACKAGES" in os.environ:
+        import tocsin_track
+
+        tocsin_track.track(Celery("library", set_as_current=False))
+    app = make_app(
+        os.environ.get("CANVAS_BROKER", os.environ["TOCSIN_BROKER_URL"]), os.environ["CANVAS_REDIS"]
+    )
+    if start_method := os.environ.get("CANVAS_START_METHOD"):
+        app.conf.update(worker_pool_start_method=start_method, worker_proc_alive_timeout=240)
+    if "CANVAS_NO_MONITORS" not in os.environ:
+        monitors.switch_on()
     app.set_default()

@@ -4,115 +4,37 @@ from __future__ import annotations
 
 import re
 import sys
-from collections import Counter
 from contextlib import ExitStack
-from contextvars import copy_context
 from decimal import Decimal
 from urllib.parse import urlsplit
 
 import pytest
 from celery import chord, group
 
-from canvas_shop import QUEUES, DeclinedError, Generator, make_app
+from canvas_shop import DeclinedError
+from tests.e2e.celery_shop import APP, Shop
 from tests.support import previous
 from tests.support.paths import APPS
 from tests.support.patience import PATIENCE, eventually
-from tests.support.platform import Platform
 from tests.support.ports import reserve_port
-from tocsin import Client, durable
+from tocsin import durable
 from tocsin.client import WorkflowFailedError
 from tocsin.config import topology
-from tocsin.embedded import EmbeddedBroker
-
-APP = {"TOCSIN_CELERY_APP": "canvas_shop"}
-
-
-class Shop:
-    """The app in this process and in a Celery worker, on a platform without workers."""
-
-    def __init__(self, platform: Platform, stack: ExitStack) -> None:
-        self.platform, self.url = platform, str(platform.client.base_url)
-        redis_url = stack.enter_context(EmbeddedBroker()).url
-        self.env = {"CANVAS_REDIS": redis_url, "PYTHONPATH": str(APPS), "TOCSIN_API_URL": self.url}
-        self.app = stack.enter_context(make_app(platform.broker_url, redis_url))
-        for signal, receiver in self.app.receivers.items():
-            stack.callback(signal.disconnect, receiver)
-        self.tasks, self.client = self.app.tasks, stack.enter_context(Client(self.url))
-        command = f"-m celery -A canvas_shop worker -l INFO -c 3 --without-mingle --without-gossip -Q {','.join(QUEUES)}"
-        self.celery = platform.start(
-            [sys.executable, *command.split()], name="celery", C_FORCE_ROOT="1", **self.env
-        )
-        stack.callback(self.celery.kill)
-        self.celery.wait_for_line(r"celery@\S+ ready")
-
-    def worker(self, **env):
-        return self.platform.worker(**self.env | env)
-
-    def start(self, signature, **options):
-        return self.client.workflow(durable(signature, **options).start(server=self.url))
-
-    def executions(self, case):
-        return Counter(record.decode() for record in self.app.store.lrange(case, 0, -1))
+from tocsin.workflows.celery_canvas.canvas_execution import BATCH_MESSAGES
 
 
 @pytest.fixture(scope="module")
 def module_shop(module_platform):
     with ExitStack() as stack:
-        yield Shop(module_platform, stack)
+        shop = Shop(module_platform, stack)
+        shop.celery = stack.enter_context(shop.celery_worker())
+        yield shop
 
 
 @pytest.fixture
 def shop(module_shop, shared_platform):
     module_shop.app.store.flushdb()
     return module_shop
-
-
-def stock_outcome(result):
-    """Read the stored result. `get` would wait forever for the steps after an ignored task."""
-    if hasattr(result, "results"):
-        return [stock_outcome(member) for member in result.results]
-    if not result.successful():
-        raise WorkflowFailedError("stock", "failed", None, None, None)
-    return result.result
-
-
-def outcome(function, *args):
-    try:
-        return repr(function(*args))
-    except WorkflowFailedError:
-        return "failed"
-
-
-@pytest.mark.slow
-@pytest.mark.ci_cases("16")
-@pytest.mark.parametrize("seeds", [range(16), range(16, 516)], ids=lambda seeds: str(len(seeds)))
-def test_generated_canvases_agree_with_stock_celery(shop, seeds, monkeypatch):
-    monkeypatch.setattr("celery._state._tls.current_app", shop.app)
-    # Nothing waits for a result, so no subscription is needed that would outlive the server.
-    monkeypatch.setattr(shop.app.backend.result_consumer, "consume_from", lambda task_id: None)
-    shop.worker(**APP)
-    stock, runs = {}, {}
-
-    def start(seed):
-        runs[seed] = shop.start(Generator(shop.app, seed, f"durable-{seed}").canvas(), max_attempts=1)
-        stock[seed] = Generator(shop.app, seed, f"stock-{seed}").canvas().apply_async()
-
-    for seed in seeds:
-        copy_context().run(start, seed)
-    outcomes = {seed: outcome(run.result, PATIENCE) for seed, run in runs.items()}
-    eventually(lambda: shop.app.store.get("unfinished") == b"0")
-    differences = []
-    for seed in runs:
-        expected = outcome(stock_outcome, stock[seed])
-        stock_executions, executions = (shop.executions(f"{side}-{seed}") for side in ("stock", "durable"))
-        assert stock_executions
-        if (expected, stock_executions) != (outcomes[seed], executions):
-            differences.append(
-                f"{seed}: {copy_context().run(Generator(shop.app, seed, '').canvas)}\n  stock: {expected} {list(stock_executions - executions)}\n"
-                f"  durable: {outcomes[seed]} {list(executions - stock_executions)} {runs[seed].wait().error}"
-            )
-    if differences:
-        pytest.fail("\n".join(differences))
 
 
 @pytest.mark.slow
@@ -180,18 +102,31 @@ def test_waiting_tasks_outlast_their_timeout_and_run_once(shop):
 
 
 @pytest.mark.slow
-def test_lost_message_is_sent_again(shop):
+def test_own_retries_are_multiplied_only_on_request(shop):
     shop.worker(**APP)
-    run = shop.start(
-        shop.tasks["echo"].s(7, case="lost").set(queue="lossy"), timeout="3s", retry_policy={"initial": "0s"}
-    )
-    with shop.app.connection_for_write() as connection:
-        eventually(lambda: topology.depth(connection, "lossy"))
-        connection.default_channel.queue_purge("lossy")
-    shop.app.control.add_consumer("lossy")
-    assert (run.result(PATIENCE), shop.executions("lost").total()) == (7, 1)
-    (span,) = shop.client.workflow_timeline(run.run_id)
-    assert "the task is lost" in shop.platform.run(span.run_id)["attempts"][0]["error"]
+    task, no_backoff = shop.tasks["insist"], {"initial": "0s"}
+    default = shop.start(task.s(case="default"), retry_policy=no_backoff)
+    requested = shop.start(task.s(case="requested"), retry_policy=no_backoff, max_attempts=3)
+    job = shop.start_job("insist", "job", retryPolicy=no_backoff)
+    job_with_attempts = shop.start_job("insist", "two", retryPolicy=no_backoff | {"maxAttempts": 2})
+    for run_id in (default.run_id, requested.run_id, job, job_with_attempts):
+        assert "DeclinedError" in shop.platform.wait_for_end(run_id)["error"]
+    assert shop.counts("default", "requested", "job", "two") == [3, 9, 3, 6]
+
+
+@pytest.mark.slow
+def test_large_chord_starts_in_batches_and_can_be_repaired(shop):
+    shop.worker(**APP)
+    echo, last = shop.tasks["echo"].s(case="members"), BATCH_MESSAGES + 10
+    header = [shop.tasks["fragile"].s(0, case="fragile"), *(echo.clone((n,)) for n in range(1, last))]
+    run = shop.start(chord(header, echo.clone(), app=shop.app), max_attempts=1)
+    assert run.wait(PATIENCE).status == "failed"
+    batches = "SELECT count(*) FROM runs WHERE task_kind = 'celery' GROUP BY created_at"
+    assert max(shop.platform.database.execute(batches)) == (BATCH_MESSAGES,)
+    shop.app.store.set("fragile-fixed", 1)
+    repaired = shop.platform.client.post(f"/workflows/{run.run_id}/reset", json={}).raise_for_status().json()
+    assert shop.client.workflow(repaired["runId"]).result(PATIENCE) == list(range(last))
+    assert shop.counts("fragile", "members") == [2, last]
 
 
 @pytest.mark.slow

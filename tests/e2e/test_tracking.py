@@ -16,7 +16,8 @@ from tests.support.processes import Process, team_worker
 PROJECT = """
     import os, signal
     from celery import Celery
-    import tocsin_tasks
+    import monitors, tocsin_tasks
+    monitors.switch_on()
     app = Celery("team", broker=os.environ["TEAM_BROKER"])
     app.conf.update(task_default_queue="team-work", broker_connection_retry_on_startup=True)
     {line}

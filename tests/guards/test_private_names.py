@@ -55,7 +55,7 @@ REPLACED = {
     "celery.app.amqp": ("send_task_message", "Consumer"),
     "celery.app.base": ("send_task",),
     "celery.app.control": ("broadcast",),
-    "celery.app.task": ("__call__", "run", "on_replace", "add_to_chord"),
+    "celery.app.task": ("__call__", "run", "on_replace", "add_to_chord", "retry"),
     "celery.app.trace": ("build_tracer",),
     "celery.backends.base": (
         "on_task_call",

@@ -29,6 +29,7 @@ EXCEPTIONS = {
     "celery": {  # steps of a canvas, revocation, and the decorator `job`
         "api/tocsin_api/routes/callbacks.py",
         "platform/tocsin/client/declare.py",
+        "platform/tocsin/store/attempts/task_reports.py",
         "platform/tocsin/store/workflows/timeline.py",
         "platform/tocsin/workflows/decorators.py",
         "platform/tocsin/workflows/simulator/stand_ins.py",

@@ -23,6 +23,7 @@ from types import TracebackType
 from typing import IO, Literal, Self
 
 from tests.support import forks
+from tests.support.paths import APPS
 from tests.support.patience import PATIENCE
 
 Stream = Literal["stdout", "stderr"]
@@ -207,7 +208,7 @@ def team_worker(place: Path, broker: str) -> Process:
     arguments = "-m celery -A team worker -l INFO -c 1 --without-mingle"
     return Process(
         [sys.executable, *arguments.split()],
-        env={"TEAM_BROKER": broker, "PYTHONUNBUFFERED": "1"},
+        env={"TEAM_BROKER": broker, "PYTHONPATH": str(APPS), "PYTHONUNBUFFERED": "1"},
         name="team",
         cwd=place,
     )

@@ -16,9 +16,9 @@ def track(app: Any) -> Any:
     Call it where the app is made. Further calls for the same app change nothing.
     """
     if getattr(app, "_tocsin_tracker", None) is None:
-        from .tracker import tracker  # it imports Celery
+        from .tracker import install  # it imports Celery
 
-        app._tocsin_tracker = tracker
+        app._tocsin_tracker = install()
     return app
 
 

@@ -10,14 +10,13 @@ import json
 import logging
 import time
 import urllib.error
-import urllib.request
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cache
 from http.client import HTTPException
 from typing import Any
 
-REQUEST_SECONDS = 5.0
+from .connections import REQUEST_SECONDS, post
+
 RETRY_PAUSE = 1.0  # seconds between two tries
 ACCEPTED, REFUSED, DUPLICATE = "accepted", "refused", "duplicate"
 MAX_BATCH_REPORTS, MAX_BATCH_BYTES = 1000, 524_288
@@ -28,18 +27,6 @@ _BAD_TOKEN = 403
 _REQUEST_ERRORS = (OSError, ValueError, HTTPException)
 
 logger = logging.getLogger(__name__)
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Handler that makes a redirect an error: urllib would follow it with a GET, and drop the report."""
-
-    def redirect_request(self, *_: Any, **__: Any) -> None:
-        return None
-
-
-@cache
-def _opener() -> urllib.request.OpenerDirector:
-    return urllib.request.build_opener(_NoRedirects)
 
 
 @dataclass(eq=False)
@@ -122,7 +109,7 @@ def _send_batch(batch: Sequence[tuple[Report, bytes]]) -> bool:
     if len(items[0]) > MAX_BATCH_BYTES:  # it may be too large for the API
         return _send_alone(reports[0])
     try:
-        _, content = _post(f"{reports[0].api}/task-reports", b'{"reports":[%b]}' % b",".join(items), {})
+        _, content = post(f"{reports[0].api}/task-reports", b'{"reports":[%b]}' % b",".join(items), {})
         verdicts = json.loads(content)["verdicts"]
     except (*_REQUEST_ERRORS, LookupError, TypeError) as error:
         if isinstance(error, urllib.error.HTTPError) and error.code < 500 and error.code not in (408, 429):
@@ -147,7 +134,7 @@ def _send_alone(report: Report) -> bool:
         body = {"state": state, "note": body["note"], "delaySec": body.get("delaySec", 0)}
     data, is_too_large = _encode(body), False
     try:
-        status, _ = _post(url, data, {"Tocsin-Callback-Token": report.token})
+        status, _ = post(url, data, {"Tocsin-Callback-Token": report.token})
         report.error = f"status {status}, which is not the API's response"
         report.verdict = ACCEPTED if status == 204 else None
     except urllib.error.HTTPError as error:
@@ -187,14 +174,3 @@ def _conclude(report: Report, verdict: str, error_status: int | None) -> None:
 
 def _encode(body: dict[str, Any]) -> bytes:
     return json.dumps(body, ensure_ascii=False).encode(errors="replace")
-
-
-def _post(url: str, data: bytes, headers: dict[str, str]) -> tuple[int, bytes]:
-    """Return the status and the body of a successful response. Raises _REQUEST_ERRORS."""
-    request = urllib.request.Request(url, data, {"Content-Type": "application/json", **headers})
-    try:
-        with _opener().open(request, timeout=REQUEST_SECONDS) as response:
-            return response.status, response.read()
-    except urllib.error.HTTPError as error:
-        error.close()
-        raise

@@ -1,7 +1,7 @@
 """Receiver of Celery's signals, which reports what happens to the tasks that a run waits for.
 
-Importing this module installs the hook for the whole process. A spawned pool process has only a copy of the app's
-configuration, and imports the module through the setting `include`.
+The hook serves the whole process. A spawned pool process has only a copy of the app's configuration, and gets the
+hook through the setting `include`.
 
 The report of a start is also a question: a task whose run was cancelled, has timed out or has another copy does not
 begin. Without a response a first copy begins, so that an outage of tocsin's API stops no work.
@@ -16,6 +16,7 @@ Weakness: nothing is reported for the task of a job that expires in a RabbitMQ q
 from __future__ import annotations
 
 import logging
+import os
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -33,6 +34,7 @@ from . import outcomes, recording, steps
 from .delayed import seconds_until
 from .headers import REPLACED_HEADER, Attempt, attempt_of, current_attempt, read_attempt
 from .heartbeats import Heartbeats
+from .recording import replace_method
 from .reporter import Reporter
 from .reports import ACCEPTED, REFUSED
 
@@ -55,7 +57,7 @@ class Tracker:
         """Connect to Celery's signals, in this process and in its forks."""
         # Celery has no signal that can keep a task from running.
         for module in filter(None, (trace, sys.modules.get("celery.worker.consumer.consumer"))):
-            recording.replace_method(module, "build_tracer", self._build_tracer)
+            replace_method(module, "build_tracer", self._build_tracer)
         signals.task_unknown.connect(self.unknown, weak=False)
         signals.before_task_publish.connect(self.published, weak=False)
         signals.task_received.connect(self.received, weak=False)
@@ -247,12 +249,13 @@ def _mentions(value: Any, task_id: str) -> bool:
     return isinstance(value, (list, tuple)) and any(_mentions(item, task_id) for item in value)
 
 
-def _process_tracker() -> Any:
-    """Return the only tracker of this process, which can have the hook from two packages."""
+def install() -> Any:
+    """Connect the tracker of this process and return it: only one, even with the hook from two packages."""
     if not hasattr(Celery, "_tocsin_process_tracker"):
         Celery._tocsin_process_tracker = Tracker()
         Celery._tocsin_process_tracker.connect()
     return Celery._tocsin_process_tracker
 
 
-tracker = _process_tracker()
+if os.environ.get("FORKED_BY_MULTIPROCESSING"):  # Celery sets this for a spawned pool process
+    install()

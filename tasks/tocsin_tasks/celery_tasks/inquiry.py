@@ -34,10 +34,11 @@ from tocsin.store.attempts.records import Claimed, SentTask
 from tocsin.store.runs.output import Output
 from tocsin.store.shards import Shard
 from tocsin_tasks.celery_tasks import outcomes
+from tocsin_tasks.celery_tasks.connections import REQUEST_SECONDS
 from tocsin_tasks.celery_tasks.current_rows import renew_connections
 from tocsin_tasks.celery_tasks.delayed import utc
 from tocsin_tasks.celery_tasks.reporter import RETRY_SECONDS
-from tocsin_tasks.celery_tasks.reports import REQUEST_SECONDS, RETRY_PAUSE, api_problem
+from tocsin_tasks.celery_tasks.reports import RETRY_PAUSE, api_problem
 from tocsin_tasks.celery_tasks.steps import change_marker
 from tocsin_tasks.execution.outcome import Failed, Outcome, Resume, Succeeded, failed
 

@@ -16,6 +16,7 @@ import logging
 from collections.abc import Coroutine, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
+from weakref import WeakSet
 
 from tocsin.errors import ShardUnavailableError, TocsinError
 from tocsin.ids import RunKey
@@ -67,6 +68,7 @@ class WorkflowRunner(Runner):
         self._code = WorkflowCode(values)
         self._releases = ReleaseDirectory(activities.settings)
         self._cache = WorkflowCache(self._code, self._journal_of)
+        self._warned: WeakSet[Execution] = WeakSet()  # of their long histories
 
     def _journal_of(self, key: RunKey) -> Journal:
         return self._journals[self._shards.shard_of(key.partition)]
@@ -155,7 +157,8 @@ class WorkflowRunner(Runner):
                 )
             self._code.discard(workflow)
             return
-        if workflow.chapter_events > WARN_EVENTS or workflow.is_large:
+        if (workflow.chapter_events > WARN_EVENTS or workflow.is_large) and workflow not in self._warned:
+            self._warned.add(workflow)
             logger.warning(
                 "workflow_history_long run_id=%s events=%d formerly=workflow_long: let the workflow continue as new",
                 key,

@@ -49,6 +49,7 @@ TESTED_ELSEWHERE = {
         " schedule.start schedule.timeZone"
     ),
     "tests/platform/store/concurrency/test_permits.py": "concurrency.perMinute",
+    "tests/e2e/test_celery_leases.py": "reportTasks reportProbe",
     "tests/e2e/test_polling.py": "retryPolicy.totalSec",
     "tests/api/routes/test_runs.py": "retryRun",
     "tests/api/routes/test_backfills.py": "pauseBackfill resumeBackfill cancelBackfill",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import textwrap
 from datetime import timedelta
 from decimal import Decimal
@@ -12,6 +14,7 @@ import pytest
 from celery import Celery, chain, chord, group
 
 import tocsin_tasks
+from tests.support.paths import ROOT
 from tests.support.processes import team_worker
 from tests.support.workflows import Shop, result
 from tocsin import durable, workflow
@@ -108,7 +111,11 @@ def test_heartbeat_gets_a_warning() -> None:
 def test_options_apply_to_each_task() -> None:
     made = durable(add.s(1, 2), schedule_to_close="1h", timeoutSec=5).task["workflow"]["args"]
     history = run(canvas, *made, activities={"celery": _locally}).history
-    expected = {"timeoutSec": 5, "scheduleToCloseSec": 3600, "retryPolicy": {"maxAttempts": 3}}
+    expected = {
+        "timeoutSec": 5,
+        "scheduleToCloseSec": 3600,
+        "nonRetryable": ["celery.exceptions.MaxRetriesExceededError"],
+    }
     assert history[1].data["options"] == expected
     with pytest.raises(ValueError, match=r"durable: unknown option .retries.; write max_attempts"):
         durable(add.s(1, 2), **{"retries": 3})
@@ -207,3 +214,33 @@ def test_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
         body = caller.signature("team.total", queue="team")
         run_id = durable(chord(header, body, app=caller)).start("report", server=url)
         assert result(shop, run_id) == 45
+
+
+@pytest.mark.parametrize(("options", "executions"), [({}, 3), ({"retryPolicy": {"maxAttempts": 2}}, 6)])
+def test_own_retries_are_multiplied_only_on_request(options, executions) -> None:
+    calls = []
+
+    @app.task(name=f"team.insist{executions}", autoretry_for=(LookupError,), max_retries=2, shared=False)
+    def insist():
+        calls.append(1)
+        raise LookupError
+
+    assert (run(canvas, record(insist.s()), options).error.count("LookupError"), len(calls)) == (
+        1,
+        executions,
+    )
+
+
+def test_hooks_of_two_packages_wrap_celery_once() -> None:
+    program = """
+        from celery import Celery
+        from tocsin_tasks.celery_tasks import recording as full
+        from tocsin_track import recording as light
+
+        signature, methods = Celery(broker="memory://").signature("task"), set()
+        for _ in range(2):
+            assert [len(hook.record(signature.clone())["messages"]) for hook in (full, light)] == [1, 1]
+            methods.add(Celery.send_task)
+        assert len(methods) == 1
+    """
+    subprocess.run([sys.executable, "-c", textwrap.dedent(program)], cwd=ROOT / "track", check=True)

@@ -100,7 +100,7 @@ def _recover(conn: Connection, days: Days, arguments: dict[str, Any]) -> list[An
 def _verdict(run: Any, now: datetime) -> dict[str, Any]:
     """Return the values for `attempts.REAP`."""
     policy, elapsed = read_policy(run.retry_policy), (now - (run.started_at or now)).total_seconds()
-    is_tracked = run.task_kind == "celery" and (run.reports_start or run.delivery is not None)
+    is_tracked = bool(run.reports_start) or run.delivery is not None
     is_sent = is_tracked and run.suspension == Suspension.CALLBACK
     # The next worker finds out whether the task is lost.
     is_unreported = (is_sent or run.sent_attempt == run.attempt) and elapsed < (policy.total_sec or inf)

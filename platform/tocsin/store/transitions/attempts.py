@@ -84,7 +84,7 @@ RETURNING j.n, {JOB_FACTS},
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. Repeating it changes nothing.
 # A run with a cancel request does not await a callback, because no worker would see the request. A Celery worker can
-# report before this statement, and its lease then stays.
+# report before this statement, and its lease then stays. Only the run of a Celery task keeps a `delivery`.
 AWAIT_CALLBACK = f"""
 WITH held AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
@@ -94,7 +94,7 @@ WITH held AS MATERIALIZED (
 )
 UPDATE runs r SET lease_expires_at = CASE WHEN r.suspension = 'callback' THEN r.lease_expires_at ELSE r.deadline_at END,
        begun_attempt = CASE WHEN r.suspension = 'callback' THEN r.begun_attempt END, sent_attempt = NULL,
-       delivery = coalesce(r.delivery, h.delivery), http_status = h.http_status, sent_secrets = h.sent,
+       delivery = h.delivery || coalesce(r.delivery, '{{}}'), http_status = h.http_status, sent_secrets = h.sent,
        suspension = 'callback', lease_owner = {earlier_releases.CALLBACK_OWNER}
 FROM held h
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at

@@ -323,15 +323,15 @@ def test_overdue_step_is_taken_back_by_its_first_report(
 ) -> None:
     claimed, secret = waiting(call, table)
     key, own = claimed.lease.key, {"reportsStart": True, "timeoutSec": 60, "retryPolicy": {"maxAttempts": 2}}
-    table.conn.execute("UPDATE runs SET own = %s", (json.dumps(own),))
+    table.conn.execute("UPDATE runs SET task_kind = 'celery', own = %s", (json.dumps(own),))
     with engine.begin() as conn:
         assert callbacks.set_state(conn, key, lease_token(secret), has_begun=has_begun)
     table.conn.execute("UPDATE runs SET deadline_at = now(), lease_expires_at = now()")
     table.conn.execute("UPDATE partitions SET epoch = 1, owner = 'n'")
     with connect(database_url) as conn:
         reaping.reap(conn, {key.partition: 1})
-    second, second_secret = take(call, key, attempt=1 + has_begun)
-    assert second.is_sent != has_begun
+    second, second_secret = take(call, key, attempt=1)
+    assert (second.is_sent, second.sent.is_running) == (True, has_begun)
     hand_over(call, second)
     assert complete(engine, key, secret)  # the report has waited for the API
     with engine.begin() as conn:

@@ -110,11 +110,15 @@ def test_lists_agree_before_and_after_the_upgrade(new_database: Callable[..., st
         world = Workflows(Api(old := platform.client, platform.database, database))
         # The simulated worker has this release's statements, which need later columns.
         platform.database.execute(
-            "ALTER TABLE runs ADD task_patches json, ADD deferred_ms int2, ADD sent_attempt int"
+            "ALTER TABLE runs ADD task_patches json, ADD deferred_ms int2, ADD sent_attempt int,"
+            " ADD sent_token uuid, ADD begun_attempt int, ADD delivery jsonb"
         )
         for _ in range(40):
             _change(world, chance)
-        platform.database.execute("ALTER TABLE runs DROP task_patches, DROP deferred_ms, DROP sent_attempt")
+        platform.database.execute(
+            "ALTER TABLE runs DROP task_patches, DROP deferred_ms, DROP sent_attempt,"
+            " DROP sent_token, DROP begun_attempt, DROP delivery"
+        )
         migrate.upgrade(database)
         new = platform.api_with(**THIS_RELEASE)
         for _ in range(4):

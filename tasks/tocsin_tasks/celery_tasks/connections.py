@@ -1,0 +1,1 @@
+../../../track/tocsin_track/connections.py

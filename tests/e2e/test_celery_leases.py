@@ -1,0 +1,260 @@
+"""A Celery task is repeated only when it is known to be lost. The broker is RabbitMQ, and Redis in the long cases."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from urllib.parse import urlsplit
+
+import pytest
+from celery import chord
+
+from canvas_shop import QUEUES
+from tests.e2e.celery_shop import APP, Shop
+from tests.support import previous
+from tests.support.paths import APPS, ROOT
+from tests.support.patience import PATIENCE, eventually
+from tests.support.platform import Platform
+from tests.support.relay import Relay
+from tocsin import durable
+from tocsin.client import WorkflowFailedError
+from tocsin.config import topology
+from tocsin.embedded import EmbeddedBroker
+
+NO_BACKOFF = {"initial": "0s"}
+
+
+@pytest.fixture(scope="module", params=["rabbitmq", pytest.param("redis", marks=pytest.mark.long)])
+def module_shop(request, databases, template_database, new_broker):
+    with ExitStack() as stack:
+        name = databases.create(template=template_database)
+        stack.callback(databases.drop, name)
+        is_redis = request.param == "redis"
+        broker = stack.enter_context(EmbeddedBroker()).url if is_redis else stack.enter_context(new_broker())
+        platform = stack.enter_context(Platform(databases.server.url_of(name), broker))
+        platform.node()
+        yield Shop(platform, stack)
+
+
+@pytest.fixture
+def shop(module_shop):
+    module_shop.app.store.flushdb()
+    with module_shop.app.connection_for_write() as connection:
+        for queue in filter(lambda queue: topology.depth(connection, queue), QUEUES):
+            connection.default_channel.queue_purge(queue)
+    with module_shop.platform.one_test():
+        yield module_shop
+
+
+@pytest.fixture
+def gateway(shop):
+    """Start a worker whose tasks report through a relay."""
+    with Relay(urlsplit(shop.url).port) as relay:
+        shop.worker(**APP, TOCSIN_API_PUBLIC_URL=f"http://127.0.0.1:{relay.port}")
+        yield relay
+
+
+def wait_for_runs(shop, count, condition):
+    statement = f"SELECT FROM runs WHERE task_kind = 'celery' AND {condition}"
+    shop.platform.wait(lambda: shop.platform.database.execute(statement).rowcount == count)
+
+
+def pass_time(shop, count, hours):
+    """Move the limits of the awaited tasks. In tests, a lease lasts an hour."""
+    wait_for_runs(shop, count, "suspension = 'callback'")
+    shop.platform.database.execute(
+        "UPDATE runs SET lease_expires_at = greatest(now(), lease_expires_at - %(time)s::interval),"
+        " deadline_at = deadline_at - %(time)s::interval WHERE suspension = 'callback'",
+        {"time": f"{hours} hours"},
+    )
+
+
+def gated_chain(shop, case, name="gated"):
+    return shop.tasks[name].s(case=case) | shop.tasks["echo"].s(case=f"after-{case}")
+
+
+def test_tasks_of_a_killed_worker_are_repeated_before_their_timeout(shop):
+    shop.worker(**APP)
+    with shop.celery_worker("-c 2"):
+        step = shop.start(gated_chain(shop, "step"), timeout="24h", retry_policy=NO_BACKOFF)
+        job = shop.start_job("gated", "job", timeout="24h", retryPolicy=NO_BACKOFF)
+        eventually(lambda: shop.counts("step", "job") == [1, 1])
+        prefetched = shop.start(
+            shop.tasks["echo"].s(7, case="prefetched"), timeout="24h", retry_policy=NO_BACKOFF
+        )
+        wait_for_runs(shop, 3, "delivery ? 'state'")
+    with shop.celery_worker("-c 2"):
+        shop.platform.database.execute(
+            "UPDATE runs SET lease_expires_at = now() WHERE suspension = 'callback' AND lease_expires_at < now() + '1 h'"
+        )
+        shop.open_gates("step", "job")
+        assert (step.result(PATIENCE), prefetched.result(PATIENCE)) == ("done", 7)
+        runs = shop.first_step(step), shop.platform.wait_for_end(job)
+    assert [(run["status"], run["attempts"][0]["reason"]) for run in runs] == [
+        ("succeeded", "lease_expired")
+    ] * 2
+    assert shop.counts("step", "after-step", "job", "prefetched") == [2, 1, 2, 1]
+
+
+@pytest.mark.slow
+@pytest.mark.ci_cases("rabbitmq-prefork")
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_slow_tasks_fail_without_a_copy(shop, pool):
+    shop.worker(**APP)
+    name = "hold_gil" if pool == "prefork" else "gated"
+    with shop.celery_worker(f"-c 4 -P {pool}"):
+        step, job = shop.start(gated_chain(shop, "step", name)), shop.start_job(name, "job", timeout="1h")
+        eventually(lambda: shop.counts("step", "job") == [1, 1])
+        wait_for_runs(shop, 2, f"begun_attempt = 1 AND (delivery ? 'hasLease') = {pool == 'prefork'}")
+        shop.platform.database.execute("UPDATE runs SET deadline_at = now() WHERE begun_attempt = 1")
+        with pytest.raises(WorkflowFailedError, match="not repeated because it still runs"):
+            step.result(PATIENCE)
+        run = shop.platform.wait_for_end(job)
+    assert (run["status"], run["reason"], run["attempt"]) == ("failed", "timeout", 1)
+    assert shop.counts("step", "job") == [1, 1]
+
+
+@pytest.mark.slow
+def test_outage_of_the_api_ends_no_lease(shop, gateway):
+    with shop.celery_worker("-c 2"):
+        step = shop.start(gated_chain(shop, "step"), max_attempts=1)
+        job = shop.start_job("gated", "job", timeout="1h", retryPolicy={"maxAttempts": 1})
+        wait_for_runs(shop, 2, "begun_attempt = 1")
+        gateway.freeze()
+        assert gateway.swallowed.wait(PATIENCE)
+        pass_time(shop, 2, hours=1)
+        wait_for_runs(shop, 2, "error LIKE '%takes no reports%'")
+        shop.platform.client.patch(
+            "/jobs/name:job", json={"task": {"celery": {"name": "decline"}}}
+        ).raise_for_status()
+        shop.platform.client.post("/jobs/name:job/pause", json={}).raise_for_status()
+        gateway.heal()
+        wait_for_runs(shop, 2, "suspension = 'callback'")
+        shop.open_gates("step", "job")
+        assert (step.result(PATIENCE), shop.platform.wait_for_end(job)["status"]) == ("done", "succeeded")
+    assert shop.counts("step", "after-step", "job") == [1, 1, 1]
+
+
+@pytest.mark.slow
+def test_result_backend_replaces_the_reports_of_a_killed_worker(shop, gateway):
+    cases, gated = ("chain", "chord", "stopped", "job"), shop.tasks["gated"]
+    with shop.celery_worker("-c 4") as worker:
+        chain = shop.start(gated_chain(shop, "chain"), max_attempts=1)
+        whole = shop.start(chord([gated.s(case="chord")], shop.tasks["echo"].s(case="body"), app=shop.app))
+        stopped = shop.start(gated.s(case="stopped", stops=True) | shop.tasks["echo"].s(case="after-stopped"))
+        job = shop.start_job("gated", "job", timeout="1h")
+        wait_for_runs(shop, 4, "begun_attempt = 1")
+        eventually(lambda: shop.counts(*cases) == [1] * 4)
+        gateway.freeze()
+        shop.open_gates(*cases)
+        worker.wait_for_line(r"Task gated\S+ succeeded", skip=3)
+    with shop.celery_worker():
+        gateway.heal()
+        pass_time(shop, 4, hours=1)
+        assert (chain.result(PATIENCE), whole.result(PATIENCE)) == ("done", ["done"])
+        assert shop.platform.wait_for_end(job)["status"] == "succeeded"
+        with pytest.raises(WorkflowFailedError, match="its changes to the canvas were lost"):
+            stopped.result(PATIENCE)
+    assert shop.counts(*cases, "after-chain", "body", "after-stopped") == [1, 1, 1, 1, 1, 1, 0]
+
+
+@pytest.mark.slow
+def test_worker_without_the_hook_executes_each_task_once(shop):
+    shop.worker(**APP)
+    echo = shop.tasks["echo"]
+    with shop.celery_worker(CANVAS_NO_HOOK="1") as worker:
+        stored = shop.start(echo.s(1, case="stored") | echo.s(case="stored"), timeout="1s")
+        unstored = shop.start(echo.s(1, case="unstored").set(ignore_result=True), timeout="1s")
+        jobs = [shop.start_job(name, name, timeout="1h") for name in ("echo", "decline")]
+        worker.wait_for_line(r"Task (echo|decline)\[run_\S+ (succeeded|raised)", skip=1)
+        wait_for_runs(shop, 2, "own IS NULL AND suspension = 'callback'")
+        shop.platform.database.execute(
+            "UPDATE runs SET lease_expires_at = now() WHERE suspension = 'callback'"
+        )
+        for run in (stored, unstored):
+            with pytest.raises(WorkflowFailedError, match=r"check that all Celery workers call track\(app\)"):
+                run.result(PATIENCE)
+        succeeded, failed = map(shop.platform.wait_for_end, jobs)
+    assert (succeeded["status"], failed["status"], "DeclinedError" in failed["error"]) == (
+        "succeeded",
+        "failed",
+        True,
+    )
+    assert shop.counts("stored", "unstored", "echo", "decline") == [2, 1, 1, 1]
+
+
+@pytest.mark.slow
+@pytest.mark.ci_cases("rabbitmq-new")
+@pytest.mark.parametrize("hook", ["new", "0.5.0"])
+def test_lost_message_is_sent_again_although_its_queue_never_empties(shop, hook):
+    shop.worker(**APP)
+    run = shop.start(shop.tasks["echo"].s(7, case="lost"), retry_policy=NO_BACKOFF)
+    with shop.app.connection_for_write() as connection:
+        eventually(lambda: topology.depth(connection, "default"))
+        connection.default_channel.queue_purge("default")
+    for _ in range(5):
+        shop.tasks["circle"].delay()
+    with shop.celery_worker("-c 1 --prefetch-multiplier 1", **({} if hook == "new" else release_0_5())):
+        pass_time(shop, 1, hours=1)
+        assert (run.result(PATIENCE), shop.counts("lost")) == (7, [1])
+    assert "the task is lost" in shop.first_step(run)["attempts"][0]["error"]
+
+
+@pytest.mark.slow
+def test_steps_wait_for_a_worker_with_the_broker_of_their_app(shop):
+    with EmbeddedBroker() as broker, shop.celery_worker(CANVAS_BROKER=broker.url):
+        shop.worker(TOCSIN_WORKFLOWS="workflows.celery_steps", CANVAS_BROKER=broker.url)
+        run = shop.client.start_workflow("workflows.celery_steps.two_steps", "elsewhere")
+        wait_for_runs(shop, 1, "error LIKE '%uses another broker%TOCSIN_CELERY_APP'")
+        shop.worker(**APP, TOCSIN_WORKFLOWS="workflows.celery_steps", CANVAS_BROKER=broker.url)
+        shop.open_gates("elsewhere")
+        assert run.result(PATIENCE) == "done"
+    with shop.app.connection_for_write() as connection:
+        assert not topology.depth(connection, "default")
+
+
+@pytest.mark.slow
+def test_hooks_of_two_packages_work_together(shop):
+    env = {"PYTHONPATH": f"{ROOT / 'track'}:{APPS}", "CANVAS_TWO_PACKAGES": "1"}
+    shop.worker(**APP, **env)
+    with shop.celery_worker(**env) as worker:
+        shop.open_gates("twice")
+        job = shop.platform.create("twice", "", task=durable(gated_chain(shop, "twice")).task)
+        assert shop.client.workflow(shop.platform.trigger(job)).result(PATIENCE) == "done"
+    assert (shop.counts("twice", "after-twice"), "report_refused" in worker.text()) == ([1, 1], False)
+
+
+def release_0_5():
+    return {"PYTHONPATH": f"{previous.unpack('7b7bb463')['PYTHONPATH']}:{APPS}"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hook", ["new", "0.5.0"])
+def test_live_canvases_of_release_0_5_end_after_the_upgrade(shop, hook):
+    # The hook of 0.5.0 does not report the messages that a monitored worker of 0.5.0 has sent.
+    env = {**APP, "TOCSIN_WORKFLOWS": "workflows.celery_steps"}
+    old = shop.worker(**env, **release_0_5(), CANVAS_NO_MONITORS="1")
+    echo, gated = shop.tasks["echo"].s(1, case="members"), shop.tasks["gated"].s(case="live")
+    canvas = chord(
+        [gated, *(echo.clone() for _ in range(100))], shop.tasks["echo"].s(case="body"), app=shop.app
+    )
+    with shop.celery_worker(**({} if hook == "new" else release_0_5())):
+        job = shop.client.workflow(
+            shop.platform.trigger(shop.platform.create("live", "", task=durable(canvas).task))
+        )
+        workflow = shop.client.start_workflow("workflows.celery_steps.two_steps", "live")
+        eventually(lambda: shop.counts("live", "members") == [2, 100])
+        assert old.terminate() == 0
+        shop.worker(**env)
+        shop.open_gates("live")
+        assert (job.result(PATIENCE), workflow.result(PATIENCE)) == (["done", *[1] * 100], "done")
+    assert shop.counts("live", "members", "body") == [3, 100, 1]
+
+
+@pytest.mark.slow
+def test_hook_reports_to_the_api_of_release_0_5(shop):
+    old_api = shop.platform.api_with(**release_0_5())
+    shop.worker(**APP, TOCSIN_API_PUBLIC_URL=str(old_api.base_url))
+    with shop.celery_worker():
+        shop.open_gates("old")
+        assert shop.start(gated_chain(shop, "old")).result(PATIENCE) == "done"
+    assert shop.counts("old", "after-old") == [1, 1]
