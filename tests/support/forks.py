@@ -95,6 +95,7 @@ def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None
         own
         or command[:2] != [sys.executable, "-m"]
         or command[2] not in MODULES
+        or "gevent" in command  # it must patch the standard library before kombu is imported
         or any(map(_replaces_module, folders))
     ):
         return None
