@@ -42,6 +42,7 @@ from tocsin_api.routes.workflows import (
     workflow_actions,
     workflow_description,
     workflow_list,
+    workflow_resets,
     workflow_stream,
     workflow_timeline,
 )
@@ -51,7 +52,7 @@ _MODULES = (
     job_search, jobs, job_dependencies,
     job_sets, run_search, run_summary, retry_preview, batches, short_run_ids, runs, explain_time, explain_run,
     callbacks, task_reports, backfills, logs, secrets, dead_letters,
-    workflow_actions, workflow_list, workflow_timeline,
+    workflow_actions, workflow_resets, workflow_list, workflow_timeline,
     delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,
     workflow_description, workflow_stream, start_now, releases, teams,

@@ -104,9 +104,9 @@ CREATE TABLE triggers (
 -- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
 -- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/attempts.py
 -- (_NEXT_RUN_IN); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN);
--- store/triggers/lead.py (WITHDRAW); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py
--- (_END_BACKOFFS); store/workflows/sql.py (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING);
--- celery_beat/django_state.py (_JOBS).
+-- store/triggers/lead.py (WITHDRAW); store/workflows/lost_requests.py (HAS_LOST_REQUEST); store/workflows/messages.py
+-- (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py (CONTINUE);
+-- store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
 -- Times that follow those of announced runs, so that workers can advance their triggers.
@@ -215,8 +215,9 @@ CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) =
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- For store/run_sql/stuck.py (workflows_sql, notify); store/schema/live_runs.py (WORKFLOW_STATE_SQL);
 -- store/workflows/listing.py (WorkflowFilter, _Search); store/workflows/listing_sql.py (of_state);
--- store/workflows/live_histories.py (_PAGE); store/workflows/pins.py (_UNBEGUN, _LOCK_UNBEGUN);
--- store/workflows/release_needs.py (_OLDEST, _ASSIGNED); store/workflows/waits.py (_PENDING).
+-- store/workflows/live_histories.py (_PAGE); store/workflows/lost_requests.py (_LIVE); store/workflows/pins.py
+-- (_UNBEGUN, _LOCK_UNBEGUN); store/workflows/release_needs.py (_OLDEST, _ASSIGNED); store/workflows/waits.py
+-- (_PENDING).
 CREATE INDEX runs_workflows ON runs (workflow_state(task_kind, status, reason, attempt, own), created_at, job_id, scheduled_at) WHERE workflow_state(task_kind, status, reason, attempt, own) IS NOT NULL;
 ALTER TABLE runs ADD CONSTRAINT runs_lease CHECK ((lease_token IS NOT NULL) = (status = 'running')) NOT VALID;
 ALTER TABLE runs ADD CONSTRAINT runs_status CHECK ( CASE WHEN finished_at IS NULL THEN status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']) ELSE status = ANY (ARRAY['succeeded', 'failed', 'cancelled', 'skipped']) END) NOT VALID;

@@ -18,6 +18,7 @@ ANSWER_SECONDS = 5
 SIGNAL_POLLS, SIGNAL_POLL_SECONDS = 20, 0.15  # wait for a worker to read a signal
 CHILDREN = 10
 ITEMS = 1000
+MAX_PREVIEWED_EVENTS = 1000  # the preview of a repair reads the whole history
 _MESSAGES = {"signal": "signals", "query": "queries", "update": "updates"}
 _NOTICES = {
     "pause": "workflow-paused",
@@ -56,12 +57,18 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         details["why"] = GetRequest(f"/runs/{run['runId']}/why")
     elif workflow["pending"] and workflow["pending"][0]["status"] in (RunStatus.QUEUED, RunStatus.WAITING):
         details["why"] = GetRequest(f"/runs/{workflow['pending'][0]['runId']}/why")
+    if (
+        is_failed
+        and workflow["events"] <= MAX_PREVIEWED_EVENTS
+        and not (workflow["nextRunId"] or workflow["awaited"])
+    ):
+        details["repair"] = GetRequest(f"{path}/reset")
     more = {name: body for name, body in (await page.api.gather(**details)).items() if isinstance(body, dict)}
     return await page.show(
         "workflow.html", responses["principal"], status, run=run, workflow=workflow, final=is_final, failed=is_failed,
         timeline=workflow_timeline.layout(responses["line"], workflow["messages"], filters),
         stream=responses["stream"]["items"], children=responses["children"],
-        why=more.get("why"), values=workflow_values,
+        why=more.get("why"), repair=more.get("repair"), values=workflow_values,
         **{"form": {}, "problem": None, "answer": None} | sent,
     )  # fmt: skip
 
@@ -102,17 +109,7 @@ async def act(page: Page) -> Response:
     form = {name: str(value) for name, value in (await page.form()).items()}
     action, key, path = form.get("action", ""), form.get("key", ""), _path(page)
     if action == "reset":
-        event = form.get("event", "")
-        body = {"reason": "reset in the console", **({"event": int(event[:10])} if event.isdecimal() else {})}
-        try:
-            new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
-        except RefusedError as error:
-            if error.code != "workflow_id_taken" or not (
-                newer := (await page.api.get(f"{path}/description"))["nextRunId"]
-            ):
-                raise
-            return page.redirect(f"runs/{newer}", "workflow-continued-before")
-        return page.redirect(f"runs/{new_run['runId']}", "workflow-continued")
+        return await _reset(page, form)
     if action in _NOTICES:
         reason = (
             {"reason": form["reason"]} if form.get("reason") and action not in ("resume", "retry-now") else {}
@@ -130,6 +127,25 @@ async def act(page: Page) -> Response:
     if answer is None:
         return page.redirect(f"runs/{page.request.path_params['run_id']}", "signal-received")
     return await show(page, await page.api.get(path), form=form, answer=answer)
+
+
+async def _reset(page: Page, form: Mapping[str, str]) -> Response:
+    """Reset a workflow. If the repair would repeat none of its failed calls, ask about these first."""
+    event, key, path = form.get("event", ""), form.get("key", ""), _path(page)
+    if not event and "failed" not in form and (calls := (await page.api.get(f"{path}/reset"))["failedCalls"]):
+        principal, run_id = await page.api.get("/whoami"), page.request.path_params["run_id"]
+        return await page.show("workflow_repair.html", principal, calls=calls, run_id=run_id)
+    body = {"reason": "reset in the console", **({"event": int(event[:10])} if event.isdecimal() else {})}
+    body |= {"repeatFailed": True} if form.get("failed") == "repeat" else {}
+    try:
+        new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
+    except RefusedError as error:
+        if error.code != "workflow_id_taken" or not (
+            newer := (await page.api.get(f"{path}/description"))["nextRunId"]
+        ):
+            raise
+        return page.redirect(f"runs/{newer}", "workflow-continued-before")
+    return page.redirect(f"runs/{new_run['runId']}", "workflow-continued")
 
 
 async def _send(page: Page, kind: str, form: Mapping[str, str]) -> Any:

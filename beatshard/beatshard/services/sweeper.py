@@ -10,6 +10,7 @@ from tocsin.config.settings import Settings
 from tocsin.store.attempts import reaping
 from tocsin.store.run_sql import stuck
 from tocsin.store.shards.connections import CUSTOM_PLANS
+from tocsin.store.workflows import lost_requests
 
 
 class Sweeper(PeriodicService):
@@ -20,6 +21,7 @@ class Sweeper(PeriodicService):
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("sweeper", SESSION | CUSTOM_PLANS)
         self._loops, self._settings = loops, settings
+        self._positions: dict[str, lost_requests.Position] = {}  # by shard
 
     def run_round(self) -> float | None:
         """Sweep each shard; continue soon if a broker may have lost a whole queue, or no partition is owned yet."""
@@ -37,7 +39,16 @@ class Sweeper(PeriodicService):
         if reaping.release_stuck(conn, owned):
             loop.wake()
         self.attempt(f"workflows of shard {loop.shard.name}", stuck.notify, conn, owned)
+        self.attempt(f"requests of shard {loop.shard.name}", self._wake_lost, loop)
         return len(keys) >= reaping.PAGE
+
+    def _wake_lost(self, loop: ShardLoop) -> None:
+        conn, name = self._connections.to(loop.shard), loop.shard.name
+        keys, self._positions[name] = lost_requests.next_page(
+            conn, self._positions.get(name, lost_requests.START)
+        )
+        if lost_requests.wake(conn, keys, loop.epochs):
+            loop.wake()
 
     def _served_queues(self) -> Sequence[str] | None:
         from tocsin.store.workflows import waits  # needs SQLAlchemy, which other nodes do without

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import typer
 
-from tocsin_cli import batch_actions, terminal
+from tocsin_cli import batch_actions, repairs, terminal
 from tocsin_cli.client import Client
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note, usage
@@ -616,12 +616,26 @@ def reset(
             "--event", min=2, help="Resume just before this history event; default: after the failure."
         ),
     ] = None,
+    repeat_failed: Annotated[
+        bool,
+        typer.Option(
+            "--repeat-failed", help="Also repeat the failed calls whose errors the code has caught."
+        ),
+    ] = False,
     reason: Reason = None,
     output: ChangeOutput = None,
     server: Server = None,
-) -> None:
+) -> int:
     """Continue a workflow after its failure, without repeating finished work. It gets a new run; the old one ends."""
-    _change(server, workflow, "reset", {"event": event, "reason": reason}, "reset", output or Format.NAME)
+    body = {"event": event, "reason": reason, "repeatFailed": repeat_failed}
+    with Client(server) as client:
+        run = client.post(
+            _path(client, workflow, "/reset"), {name: value for name, value in body.items() if value}
+        )
+        note(f"reset {workflow}")
+        is_repaired = event is not None or repairs.report(client, workflow, run)
+        _print_run(client, run, output or Format.NAME)
+    return 0 if is_repaired else 1
 
 
 def _change(

@@ -12,7 +12,7 @@ from tocsin.client import payloads, wire
 from tocsin.client.results import LogLine, StreamItem
 from tocsin.client.wire import workflow_path
 from tocsin.clock import monotonic
-from tocsin.model.responses import RunOut
+from tocsin.model.responses import CallsOut, RunOut
 from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:
@@ -68,6 +68,8 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     """Run of a workflow whose function returns `R`."""
 
     answer_id: str | None = None  # ID of the update that was sent with the start
+    repeated_calls: list[CallsOut] | None = None  # after `reset`
+    failed_calls: list[CallsOut] | None = None
     _workflow: Any = PrivateAttr(None)
     _options: dict[str, Any] = PrivateAttr({})
 
@@ -164,11 +166,16 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         path = f"{workflow_path(self.run_id)}/retry-now"
         return self._client._run(await self._client._call("POST", path, {}))
 
-    async def reset(self, event: int | None = None, reason: str | None = None) -> AsyncWorkflowRun[R]:
-        """Continue the workflow in a new run: after its failure, or before the input with the number `event`."""
-        body = await self._client._call(
-            "POST", f"{workflow_path(self.run_id)}/reset", {"event": event, "reason": reason}
-        )
+    async def reset(
+        self, event: int | None = None, reason: str | None = None, *, repeat_failed: bool = False
+    ) -> AsyncWorkflowRun[R]:
+        """Continue the workflow in a new run: after its failure, or before the input with the number `event`.
+
+        The new run lists its `repeated_calls`. If there are none, it lists and warns of the `failed_calls` whose
+        errors the code has caught. `repeat_failed` repeats these as well.
+        """
+        fields = {"event": event, "reason": reason, **({"repeatFailed": True} if repeat_failed else {})}
+        body = await self._client._call("POST", f"{workflow_path(self.run_id)}/reset", fields)
         return self._client._workflow_run(body, self._workflow)
 
     async def terminate(self, reason: str | None = None) -> AsyncRun:

@@ -135,9 +135,9 @@ def _keyword_parameters(function: Callable[..., Any], arg_count: int) -> tuple[s
 
 
 def pass_on_warnings(run: Mapping[str, Any]) -> None:
-    """Warn that another workflow has the ID, or that a signal has no function. Other warnings precede the request."""
+    """Warn of a taken ID, a signal without a function, or an idle repair. Other warnings precede the request."""
     for warning in run.get("warnings") or ():
-        if warning["pointer"] in ("#/workflow", "#/name"):
+        if warning["pointer"] in ("#/workflow", "#/name", "#/repeatFailed"):
             warn(f"{warning['detail']}: {warning['fix']}")
 
 

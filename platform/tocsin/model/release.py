@@ -1,7 +1,7 @@
 """Releases of workflow code, and the order in which they get work. Pure.
 
-Releases replace each other if they have a workflow in the same pool for the same team, so applications that share a
-pool do not affect each other. The one that was activated last is current; without any activation, the oldest one.
+Releases replace each other if they have a workflow in the same pool for the same team, unless it comes from a library
+that two applications share. The one that was activated last is current; without any activation, the oldest one.
 
 `Releases.candidates` is the only rule for work that has no release yet: workers route by it, and the API derives from
 it which releases are still needed.
@@ -52,6 +52,19 @@ class Release:
             other.teams
         )
 
+    def is_other_application(self, other: Release) -> bool:
+        """Return whether each release has a workflow and a module that the other lacks."""
+        return all(
+            own - others and others - own
+            for own, others in ((self.functions, other.functions), (self.modules, other.modules))
+        )
+
+    @property
+    def modules(self) -> frozenset[str]:
+        """Modules that define its workflows and activities."""
+        of_sources = frozenset(source.partition(":")[0] for source in self.sources)
+        return of_sources or frozenset(function.rpartition(".")[0] for function in self.functions)
+
     def has(self, work: Work) -> bool:
         """Return whether this release can execute the work."""
         return work.function in self.functions and work.pool in self.pools and work.team in self.teams
@@ -83,11 +96,19 @@ class Releases:
 
     def related(self, release: Release) -> list[Release]:
         """Return the releases of the same application, the current one first."""
-        return [other for other in self.ranked if other is release or other.overlaps(release)]
+        return list(self._related(release))
+
+    def _related(self, release: Release) -> Iterator[Release]:
+        # A renamed module looks like another application, whose last release must not stay current without workers.
+        for other in self.ranked:
+            if other is release or (
+                other.overlaps(release) and not (release.workers and other.is_other_application(release))
+            ):
+                yield other
 
     def is_current(self, release: Release) -> bool:
         """Return whether no other release replaces this one."""
-        return next(other for other in self.ranked if other is release or other.overlaps(release)) is release
+        return next(self._related(release)) is release
 
     def is_upcoming(self, release: Release) -> bool:
         """Return whether this release is newer than the current one, and was never activated."""

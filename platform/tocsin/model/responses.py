@@ -143,3 +143,14 @@ class RunOut(Out):
         "before its upstream jobs, "
         "for a retry that does not count for its time, and for a workflow with an option that has no effect.",
     )
+
+
+class CallsOut(Out):
+    """Calls of one activity, task or child in a workflow."""
+
+    name: str
+    children: list[str] = Field(
+        description="Functions of the children that contain the calls, the outermost first."
+    )
+    count: int
+    error: str | None = Field(description="Error of the last call that has failed.")

@@ -21,8 +21,9 @@ from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack
 
+from tocsin.workflows import captures
 from tocsin.workflows.children import ChildHandle
-from tocsin.workflows.errors import OutsideError
+from tocsin.workflows.errors import OutsideError, PermanentError
 from tocsin.workflows.event_loop.loop import Wrapper
 from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.keywords import WorkflowKeywords
@@ -42,6 +43,7 @@ from tocsin.workflows.values import data
 
 P = ParamSpec("P")
 R = TypeVar("R")
+_CODE = ("__code__", "__defaults__", "__kwdefaults__")
 
 
 class Caller(Protocol):
@@ -316,6 +318,11 @@ def _importing_module() -> ModuleSpec | None:
 def _register(registry: dict[str, Any], definition: Any) -> None:
     """Add a definition. It can replace another function after a reload, or if it is not made by an import."""
     previous = registry.get(definition.name)
+    if caller.get(None) is not None and definition.module is None:
+        if problem := _problem_inside_workflow(definition, previous):
+            checked(_refuse, problem)
+        # Other options than the registered ones are stored with each request, so another workflow cannot change them.
+        definition = replace(definition, options=definition.options.model_copy())
     if previous is not None and (
         _source_file(previous.function) != _source_file(definition.function)
         or _are_of_two_objects(previous.function, definition.function)
@@ -327,6 +334,22 @@ def _register(registry: dict[str, Any], definition: Any) -> None:
     ):
         raise _name_in_use(definition.name)
     registry[definition.name] = definition
+
+
+def _problem_inside_workflow(definition: Any, previous: Any) -> str | None:
+    """Return why a definition by the code of one workflow would affect other workflows."""
+    if variables := set(captures.captured_variables(definition.function)):
+        return ": ".join(captures.describe(definition.name.rpartition(".")[2], variables))
+    if previous is not None and _differ(
+        inspect.unwrap(previous.function), inspect.unwrap(definition.function), _CODE
+    ):
+        return str(_name_in_use(definition.name))
+    return None
+
+
+def _refuse(problem: str) -> None:
+    if not data.is_accepted.get():  # by an earlier release, whose history is replayed
+        raise PermanentError(problem)
 
 
 def _refuse_replaced(registry: dict[str, Any], definition: Activity[..., Any] | Workflow[..., Any]) -> None:
@@ -353,13 +376,13 @@ def _is_loaded(module: ModuleSpec | None) -> bool:
     return module is not None and getattr(sys.modules.get(module.name), "__spec__", None) is module
 
 
-def _differ(first: Any, second: Any) -> bool:
+def _differ(first: Any, second: Any, attributes: tuple[str, ...] = (*_CODE, "__closure__")) -> bool:
     """Return whether two functions differ in their code or in the values that they have captured."""
     if first == second:
         return False
     if not (inspect.isfunction(first) and inspect.isfunction(second)):
         return True
-    captured = attrgetter("__code__", "__defaults__", "__kwdefaults__", "__closure__")
+    captured = attrgetter(*attributes)
     try:
         return captured(first) != captured(second)
     except Exception:  # the values cannot be compared

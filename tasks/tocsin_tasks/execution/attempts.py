@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import Enum
@@ -77,6 +77,7 @@ class Attempt:
     workflow_token: UUID | None = None  # of a local activity: the lease that covers it until it has a run
     details: Any = None  # details of an activity's last heartbeat
     result: Result | None = None  # set when it has ended and waits to be stored
+    on_stored: Callable[[], None] | None = None  # called when the database has confirmed the runner's outcome
     is_result_refused: bool = False  # `result` reports that the database did not accept the real one
     key: RunKey = field(init=False)
 

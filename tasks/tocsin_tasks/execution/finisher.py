@@ -157,6 +157,8 @@ class Finisher:
             crash_points.point("attempt-written")
             moved = [a for a in batch if a.key not in written and a.key.partition in moved_partitions]
             for attempt in batch:
+                if attempt.on_stored and attempt.key in written and not attempt.is_result_refused:
+                    attempt.on_stored()
                 if attempt not in moved:
                     self._observer.ended(attempt, written.get(attempt.key))
                     self._attempts.remove(attempt)

@@ -67,7 +67,13 @@ from tocsin_tasks.execution.outcome import (
     suspended,
 )
 from tocsin_tasks.execution.runner import Runner
-from tocsin_tasks.workflows.activity_threads import ActivityThreads, close_connections, own_django_thread
+from tocsin_tasks.workflows import local_activities
+from tocsin_tasks.workflows.activity_threads import (
+    ActivityThreads,
+    close_connections,
+    ending_forks,
+    own_django_thread,
+)
 from tocsin_tasks.workflows.caller_trace import activity_span
 from tocsin_tasks.workflows.journal import Journal
 from tocsin_tasks.workflows.messenger import TeamMessenger
@@ -216,6 +222,7 @@ class ActivityRunner(Runner):
             outcome = suspended(Suspension.DEPLOYMENT, RESUME_DELAY)
         finally:
             stream.close()
+            local_activities.last_seconds[activity.name] = clock.monotonic() - began
         if isinstance(outcome, Succeeded):
             metrics.activity_ended(activity.name, RunStatus.SUCCEEDED, clock.monotonic() - began)
             return outcome
@@ -371,7 +378,8 @@ def _in_scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]
 
     def call_sync(*args: Any, **kwargs: Any) -> Any:
         try:
-            return activity.function(*args, **kwargs)
+            with ending_forks():
+                return activity.function(*args, **kwargs)
         finally:
             close_connections()  # Django keeps caches in the context, which ends with this call
 
@@ -390,7 +398,8 @@ def _scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -
     try:
         with activity_span(info, attempt.claimed.lease), hooks.entered(info):
             try:
-                yield
+                with ending_forks():
+                    yield
             except BaseException as error:
                 # Inside the hooks, which may set the scope of Sentry.
                 _log(activity, attempt, logged := error)

@@ -6,10 +6,13 @@ never finds a connection that the server has closed, and idle threads hold none.
 
 from __future__ import annotations
 
+import os
+import sys
 import threading
-from collections.abc import AsyncIterator, Callable
+import traceback
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar
@@ -90,3 +93,26 @@ async def own_django_thread() -> AsyncIterator[None]:
             yield
         finally:
             await sync_to_async(close_connections)()
+
+
+@contextmanager
+def ending_forks() -> Iterator[None]:
+    """End a process that was forked inside the block when it leaves the block, as if that were the whole program.
+
+    Otherwise the process would run the worker's code, on the connections of the worker.
+    """
+    pid, code = os.getpid(), 0
+    try:
+        yield
+    except BaseException as error:
+        if isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            code = error.code or 0
+        elif os.getpid() != pid:
+            code = 1
+            traceback.print_exception(error)
+        raise
+    finally:
+        if os.getpid() != pid:
+            with suppress(OSError, ValueError):
+                sys.stdout.flush()
+            os._exit(code)

@@ -13,6 +13,7 @@ from tocsin.errors import TocsinError
 from tocsin.model.status import RunStatus
 from tocsin.runtime import crash_points
 from tocsin.store.attempts.records import Ending, Result
+from tocsin.store.workflows.lost_requests import COMPLETE_KEY
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
 from tocsin.workflows.codec import Values
 from tocsin.workflows.engine.execution import Execution
@@ -65,6 +66,7 @@ class Advancer:
             last = with_retry(await self._store_earlier_parts(), self._attempt.claimed, self._workflow)
             # Source code may contain secrets, like the tracebacks that a codec encrypts.
             state = self._workflow.wait_state(with_source=not self._code.values.has_codec)
+            state |= {} if self._workflow.ended else {COMPLETE_KEY: True}
             last = replace(last, wait_state=json.dumps(state, separators=(",", ":")))
             return await self._stored_form(last)
         finally:

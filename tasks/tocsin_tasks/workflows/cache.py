@@ -1,5 +1,8 @@
 """Sleeping workflows in a worker's memory, limited in number and in bytes.
 
+A workflow is added before its last task is committed, and is used only after that commit was confirmed. The history
+alone cannot show a failed commit, because a task may create runs without adding an event.
+
 Another worker can continue and end a cached workflow. Each one is therefore looked up at growing intervals. Its size
 is that of its history until the first look-up, which also measures its variables: busy workflows cost neither.
 """
@@ -32,6 +35,10 @@ class _Entry:
     size: int
     check_at: float
     checks: int = 0
+    is_confirmed: bool = False
+
+    def confirm(self) -> None:
+        self.is_confirmed = True
 
 
 class WorkflowCache:
@@ -43,17 +50,23 @@ class WorkflowCache:
         self._size = 0
 
     def take(self, key: RunKey) -> Execution | None:
-        """Remove and return a workflow."""
+        """Remove a workflow, and return it if the database has confirmed its state."""
         if (entry := self._entries.pop(key, None)) is None:
             return None
         self._size -= entry.size
-        return entry.workflow
+        if entry.is_confirmed:
+            return entry.workflow
+        self._code.discard(entry.workflow)
+        return None
 
-    def put(self, key: RunKey, workflow: Execution) -> None:
-        """Add a workflow, and evict others if the cache is full."""
+    def put(self, key: RunKey, workflow: Execution) -> Callable[[], None]:
+        """Add a workflow, and evict others if the cache is full; return the function that confirms its commit."""
         self._evict(key)
-        self._entries[key] = _Entry(workflow, workflow.chapter_bytes, clock.monotonic() + MIN_CHECK_SECONDS)
+        entry = self._entries[key] = _Entry(
+            workflow, workflow.chapter_bytes, clock.monotonic() + MIN_CHECK_SECONDS
+        )
         self._grow(workflow.chapter_bytes)
+        return entry.confirm
 
     async def sweep_forever(self) -> None:
         """Sweep until cancelled."""

@@ -3,7 +3,8 @@
 The workflow's lease covers them. An activity that ends within LOCAL_SECONDS is stored only as events. An activity
 that takes longer, or fails, becomes a run that this worker is executing, with its own heartbeats, retries and slot.
 Activities go to the queues if this worker has no free slot for them, if a workflow starts many of them at once, or if
-they have a concurrency limit, `wait_for_stop`, or a pool or a name that this worker does not serve.
+they have a concurrency limit, `wait_for_stop`, or a pool or a name that this worker does not serve. Parallel
+activities also go to the queues, and so to all workers, unless they were quick in their last execution here.
 
 An activity that must not be repeated after the death of its worker (one attempt, or `noRetryOn: [lease_expired]`) is
 stored as a run before it starts. All others are executed again by the next worker, as the second attempt of a run,
@@ -16,6 +17,7 @@ import asyncio
 import json
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 from uuid import uuid4
 
@@ -38,6 +40,8 @@ from tocsin_tasks.workflows.waiting import wait_for_any
 # If a workflow starts more activities at once, they go to the queues and are shared between workers.
 MAX_LOCAL = 8
 LOCAL_SECONDS = 1.0
+QUICK_SECONDS = 0.1  # about the time of the way through a queue
+last_seconds: dict[str, float] = {}  # duration of each activity's last execution in this process
 
 
 @dataclass(slots=True)
@@ -84,6 +88,8 @@ class LocalActivities:
             for child in children
             if may_be_local(child.seq) and child.attempt == 1 and self._can_be_local(child)
         ]
+        if len(local) + len(self._running) > 1:
+            local = [child for child in local if _is_quick(child)]
         too_many = len(local) + len(self._running) > MAX_LOCAL or len(local) > self._group.attempts.free
         if not local or too_many:
             return children
@@ -202,6 +208,10 @@ class LocalActivities:
         return Attempt(
             claimed=claimed, deadline=deadline, lease_end=deadline, workflow_token=workflow.lease.token
         )
+
+
+def _is_quick(child: ChildRun) -> bool:
+    return last_seconds.get(child.definition["task"][ACTIVITY]["name"], inf) < QUICK_SECONDS
 
 
 def _is_unrepeatable(child: ChildRun) -> bool:

@@ -11,6 +11,7 @@ from sqlalchemy import Connection
 
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey
+from tocsin.store.jobs import idempotency
 from tocsin.store.shards import ShardMap, transactions
 from tocsin.store.workflows import links, lookup, messages
 from tocsin.workflows.activity_context import current
@@ -18,6 +19,7 @@ from tocsin.workflows.codec import Values, each
 from tocsin.workflows.errors import PermanentError
 
 T = TypeVar("T")
+_SENT = idempotency.StoredResponse(status=202, headers={}, body=b"")
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0  # seconds between two reads of a link
 
 
@@ -32,13 +34,13 @@ class TeamMessenger:
     def signal(self, workflow_id: str, name: str, args: list[Any], kwargs: dict[str, Any]) -> None:
         """Send a signal. Raises PermanentError if the workflow is unknown or has ended."""
         sealed = each({"args": args, "kwargs": kwargs}, self.values.seal)
-        self._at(
+        self._once(
             workflow_id, lambda conn, key: messages.signal(conn, key, name, sealed["args"], sealed["kwargs"])
         )
 
     def cancel(self, workflow_id: str, reason: str) -> None:
         """Request cancellation of a workflow. Raises PermanentError like `signal`."""
-        self._at(workflow_id, lambda conn, key: messages.cancel(conn, key, reason))
+        self._once(workflow_id, lambda conn, key: messages.cancel(conn, key, reason))
 
     def has_started(self, run_id: str) -> bool:
         """Wait until a child has its ID; return False if it has ended without one."""
@@ -51,6 +53,25 @@ class TeamMessenger:
         except PermanentError:  # a repair has reused the outcome of an earlier run
             return False
         return has_started
+
+    def _once(self, workflow_id: str, send: Callable[[Connection, RunKey], None]) -> None:
+        """Send a message unless this activity has sent it before, which may have ended its receiver."""
+        context = current("a message")
+        request_key = idempotency.key_for(
+            namespace=self.namespace, principal="", method="MESSAGE", path=workflow_id,
+            key=" ".join((context.info.run_id, *context.variants[-1:])), body=b"",
+        )  # fmt: skip
+
+        def work(conn: Connection, key: RunKey) -> None:
+            try:
+                is_sent = idempotency.begin(conn, key.partition, request_key) is not None
+            except idempotency.InFlightError:
+                raise transactions.BusyError from None
+            if not is_sent:
+                send(conn, key)
+                idempotency.finish(conn, key.partition, request_key, _SENT)
+
+        self._at(workflow_id, work)
 
     def _at(
         self, workflow_id: str, work: Callable[[Connection, RunKey], T], *, follows_links: bool = True

@@ -143,11 +143,12 @@ class WorkflowRunner(Runner):
         crash_points.point("step-ended")
         if workflow_task.end is not None:
             traces.record(workflow_spans, key, workflow, workflow_task.end)
-        self._store_in_cache(key, workflow)
+        self._store_in_cache(reader.attempt, workflow)
         return WorkflowDecided(workflow_task=workflow_task)
 
-    def _store_in_cache(self, key: RunKey, workflow: Execution) -> None:
+    def _store_in_cache(self, attempt: Attempt, workflow: Execution) -> None:
         """Cache the workflow for its next workflow task, unless it has ended."""
+        key = attempt.key
         if workflow.ended:
             if not workflow.mailbox.all_handlers_finished:
                 logger.warning(
@@ -164,7 +165,7 @@ class WorkflowRunner(Runner):
                 key,
                 workflow.chapter_events,
             )
-        self._cache.put(key, workflow)
+        attempt.on_stored = self._cache.put(key, workflow)
 
     async def close(self) -> None:
         """End the thread."""

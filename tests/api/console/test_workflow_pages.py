@@ -70,6 +70,23 @@ def _charges(console: Console, order: str) -> int:
 
 
 @pytest.mark.slow
+def test_repair_offers_the_failed_calls_that_it_would_keep(console: Console, worker: None) -> None:
+    order = f"order-{uuid4().hex[:8]}"
+    body = {"workflow": "workflows.charges.collect_errors", "args": [order], "id": order, "pool": POOL}
+    run = console.platform.wait_for_end(
+        console.platform.client.post("/workflows", json=body).json()["runId"]
+    )["runId"]
+    page = console.open(f"runs/{run}")
+    page.get_by_role("button", name="Continue from the failure").click()
+    expect(page.get_by_role("row").last).to_contain_text("ConnectionError: the bank is <unreachable>")
+    assert accessibility_faults(page) == []
+    page.get_by_role("button", name="Repeat and continue").click()
+    expect(page).not_to_have_url(re.compile(run))
+    assert _charges(console, order) == 1
+    assert console.platform.client.get(f"/workflows/{order}").json()["status"] == "succeeded"
+
+
+@pytest.mark.slow
 def test_main_button_continues_without_repeating(console: Console, failed: tuple[str, str]) -> None:
     order, run = failed
     page = console.open(f"runs/{run}")

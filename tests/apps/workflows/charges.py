@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import urllib.request
 
-from tocsin import activity, workflow
+from tocsin import ActivityError, activity, workflow
 
 
 @activity(max_attempts=1)
@@ -21,3 +21,27 @@ async def charge_then_fail(order: str) -> None:
     await charge(order)
     await charge(order)
     raise KeyError("b")
+
+
+_declined: set[str] = set()
+
+
+@activity(max_attempts=1)
+def verify(order: str) -> None:
+    """Fail in the first execution."""
+    if order not in _declined:
+        _declined.add(order)
+        raise ConnectionError("the bank is <unreachable>")
+
+
+@workflow
+async def collect_errors(order: str) -> None:
+    """Catch the error of an activity, and fail after another one."""
+    errors = []
+    try:
+        await verify(order)
+    except ActivityError as error:
+        errors.append(error.type)
+    await charge(order)
+    if errors:
+        raise RuntimeError(errors)

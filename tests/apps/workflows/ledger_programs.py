@@ -199,7 +199,7 @@ async def _effect(tag: str, kind: str, name: str, after: str) -> None:
             try:
                 await pay.with_options(max_attempts=1)(tag, name, after)
             except ActivityError as error:
-                if "may have taken effect" not in error.error:
+                if "may have taken effect" not in error.error and error.reason != "lease_expired":
                     raise
                 await pay(tag, f"{name}?", "-")
 

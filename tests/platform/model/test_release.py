@@ -55,3 +55,15 @@ def test_encrypted_arguments_need_the_releases_whose_parameters_are_not_covered(
         names(releases.needed_by(WORK, {"args": [value]})) for value in (1, "one", {"tocsin/sealed": ""})
     ]
     assert needed == [["extended"], ["texts"], ["extended", "texts"]]
+
+
+def test_shared_library_does_not_make_two_applications_one() -> None:
+    def of_app(name, workflow, day, **fields):
+        return release(name, [workflow, "common.notify"], day, day, **fields)
+
+    releases = Releases([
+        of_app("renamed", "old.lead", 1, workers=0), of_app("crm-1", "crm.lead", 2), of_app("crm-2", "crm.lead", 3),
+        of_app("shop-1", "shop.order", 4), of_app("shop-2", "shop.purchase", 5),
+    ])  # fmt: skip
+    assert names(filter(releases.is_current, releases.ranked)) == ["shop-2", "crm-2"]
+    assert names(releases.related(releases.get("crm-1"))) == ["crm-2", "crm-1"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import threading
 from collections import Counter, defaultdict
 from datetime import timedelta
@@ -11,9 +12,11 @@ from typing import Any
 from tests.support.patience import PATIENCE, eventually
 from tests.support.workflows import Incidents
 from tocsin.clock import now
+from tocsin.store.workflows.lost_requests import HAS_LOST_REQUEST
 from workflows.ledger_programs import EFFECTS, generate, walk
 
 MAX_RESETS = 8
+_BREAKS_INVARIANT = re.sub(r"ON_DAYS\(.*?\)", "true", HAS_LOST_REQUEST)
 _TABLES = (
     "workflow_events",
     "workflow_inbox",
@@ -29,6 +32,8 @@ _TABLES = (
 
 class Driver:
     """User of one program."""
+
+    has_faults = False
 
     def __init__(self, incidents: Incidents, seed: int) -> None:
         self.chance, self.tag, self._incidents = random.Random(seed), f"p{seed}", incidents
@@ -109,9 +114,9 @@ class Driver:
         return dict(response.json())
 
     def _get(self, path: str) -> dict[str, Any]:
-        for _ in range(int(PATIENCE / 20)):
+        for _ in range(int(PATIENCE / 5)):
             while (
-                response := self._incidents.platform.client.get(f"/workflows/{path}?waitSec=20")
+                response := self._incidents.platform.client.get(f"/workflows/{path}?waitSec=5")
             ).status_code == 503:
                 pass
             body = dict(response.json())
@@ -120,6 +125,7 @@ class Driver:
             error = self._incidents.platform.client.get(f"/workflows/{self.tag}").json().get("error") or ""
             assert "the repair stopped" not in error
             assert "does not match" not in error
+            assert not self._incidents.count(_BREAKS_INVARIANT, "runs r"), "a workflow waits for nothing"
         raise AssertionError(f"{path} has not ended")
 
     def _wait(self) -> str:
@@ -147,7 +153,7 @@ class Driver:
             elif kind not in ("written", "cleaned"):
                 barred, is_barred = set(), kind != "resumed"
         once = {name for kind, name, *_ in statements if kind == "once"}
-        may_repeat = self.actions["reset"] or self.actions["repair"]  # work in progress, with its key
+        may_repeat = self.has_faults or self.actions["reset"] or self.actions["repair"]  # with its key
         for name in {name for kind, name, *_ in statements if kind == "stopped"}:
             events = [kind for kind, *fields in lines if fields == [name]]
             if not (self.is_cancelled or "cleaned" in events):
@@ -166,6 +172,12 @@ class Driver:
             if (received := self.end["output"]["text"]) != str(self.sent).replace("'", '"'):
                 problems.append(f"it received {received} instead of {self.sent}")
         return problems
+
+
+class FaultDriver(Driver):
+    """User of a program whose workers have faults at their commits."""
+
+    has_faults = True
 
 
 class IdentityDriver(Driver):

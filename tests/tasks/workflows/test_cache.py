@@ -46,7 +46,8 @@ def test_ended_and_oldest_workflows_are_evicted(
         code, journal = WorkflowCode(codec.load("")), Journal(parse_shards(database_url).shards[0])
         workflows = cache.WorkflowCache(code, lambda _: journal)
         for key, execution in zip(keys, executions, strict=True):
-            workflows.put(key, execution)
+            confirm = workflows.put(key, execution)
+            confirm()
         await workflows.sweep(inf)
         await journal.close()
         code.close()

@@ -13,8 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support import previous
+from tests.support.paths import APPS
 from tests.support.workflows import Incidents
-from tests.tasks.workflows.ledger_drivers import IDENTITY_DRIVERS, Driver
+from tests.tasks.workflows.ledger_drivers import IDENTITY_DRIVERS, Driver, FaultDriver
+
+# The lease is short, because a worker does not extend the leases of a commit whose response it has lost.
+FAULTS = {"TOCSIN_WORKFLOWS": "workflows.ledger_programs,workflows.commit_faults", "TOCSIN_RUN_LEASE": "10"}
 
 
 def _wait_for_detached_children(incidents: Incidents) -> None:
@@ -26,12 +31,16 @@ def _wait_for_detached_children(incidents: Incidents) -> None:
         pytest.fail(f"runs have not ended: {[conn.execute(statement).fetchall() for conn in shards]}")
 
 
-def check(incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Driver]] = (Driver,)) -> None:
+def check(
+    incidents: Incidents, seeds: Iterable[int], kinds: Sequence[type[Driver]] = (Driver,), **env: str
+) -> None:
     """Drive the programs concurrently on two workers, and check their ledgers."""
-    for _ in range(2):
-        incidents.worker(TOCSIN_WORKFLOWS="workflows.ledger_programs")
+    for number in range(2):
+        incidents.worker(
+            **{"TOCSIN_WORKFLOWS": "workflows.ledger_programs", "FAULT_SEED": str(number), **env}
+        )
     drivers = [kinds[seed % len(kinds)](incidents, seed) for seed in seeds]
-    with ThreadPoolExecutor(12) as pool:
+    with ThreadPoolExecutor(30 if kinds[0].has_faults else 12) as pool:
         errors = [future.exception() for future in [pool.submit(driver.drive) for driver in drivers]]
     if not any(errors):
         _wait_for_detached_children(incidents)
@@ -69,3 +78,20 @@ def test_same_work_keeps_its_key_and_other_work_never_gets_it(incidents: Inciden
 @pytest.mark.parametrize("first", range(0, 1000, 250))
 def test_identity_in_a_thousand_programs(incidents: Incidents, first: int) -> None:
     check(incidents, range(first, first + 250), IDENTITY_DRIVERS)
+
+
+@pytest.mark.slow
+@pytest.mark.ci_cases("30")
+@pytest.mark.parametrize("count", [30, 1000])
+def test_faults_at_commits_lose_no_request(incidents: Incidents, count: int) -> None:
+    check(incidents, range(count), (FaultDriver,), **FAULTS)
+    faults = Counter(incidents.ledger("faults").lines())
+    print(dict(faults))
+    assert {fault.split()[-1] for fault in faults} == {"failed", "unconfirmed", "frozen"}
+
+
+@pytest.mark.long
+def test_faults_find_the_lost_request_of_release_0_5(incidents: Incidents) -> None:
+    path = f"{previous.unpack('7b7bb463')['PYTHONPATH']}:{APPS}"
+    with pytest.raises(pytest.fail.Exception, match="a workflow waits for nothing"):
+        check(incidents, range(200), (FaultDriver,), **FAULTS, PYTHONPATH=path)

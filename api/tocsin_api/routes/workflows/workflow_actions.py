@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 from uuid import uuid4
 
 from pydantic import Field
@@ -18,7 +18,6 @@ from sqlalchemy import Connection
 
 from tocsin.errors import ConflictError, NotFoundError, Problem
 from tocsin.ids import RunKey, own_run, parse_run_id, partition_of_name
-from tocsin.model.duration import Document, Whole
 from tocsin.model.job import JobDocument
 from tocsin.model.responses import Out, RunOut
 from tocsin.model.status import Reason, RunOrigin, RunStatus
@@ -28,7 +27,7 @@ from tocsin.store.jobs import Job
 from tocsin.store.runs import reading
 from tocsin.store.runs.manual import key_of
 from tocsin.store.shards.transactions import StaleReadError
-from tocsin.store.workflows import lookup, messages, resets, retries, starting
+from tocsin.store.workflows import lookup, messages, retries, starting
 from tocsin.store.workflows.starting import IdPolicy
 from tocsin.store.workflows.waiting import AwaitedEvent
 from tocsin.workflows.engine.identity import first_run_of
@@ -45,19 +44,7 @@ from tocsin_api.routes.job_checks import check_task
 from tocsin_api.routes.quotas import check_payload
 from tocsin_api.routes.runs import run_response, run_view, wait_after_change, with_end
 
-
-class ResetBody(Document):
-    """Event to reset a workflow to."""
-
-    event: Whole | None = Field(
-        None,
-        ge=2,
-        le=MAX_INTEGER,
-        description="Number of an input in the history. The workflow continues from the state before this input. "
-        "Default: after its failure, without repeating finished work; "
-        "the number of the event that ended the workflow means the same.",
-    )
-    reason: str | None = Field(None, max_length=500, description="Free-text reason.")
+T = TypeVar("T")
 
 
 class HistoryQuery(Query):
@@ -389,16 +376,6 @@ def _change(call: Call, change: Callable[[Connection, RunKey], None]) -> ApiResp
     return at_run(call, work, call.idempotent)
 
 
-def reset(call: Call) -> ApiResponse:
-    """POST /workflows/{workflowId}/reset"""
-    body: ResetBody = call.body
-    return at_run(
-        call,
-        lambda conn, key: _accepted(conn, call, resets.reset(conn, key, body.event, body.reason)),
-        call.idempotent,
-    )
-
-
 def _accepted(conn: Connection, call: Call, key: RunKey) -> ApiResponse:
     return _accepted_run(call.read_run(conn, key))
 
@@ -413,13 +390,13 @@ def _accepted_run(run: reading.Run, warnings: Sequence[Problem] = ()) -> ApiResp
 
 def at_run(
     call: Call,
-    work: Callable[[Connection, RunKey], ApiResponse],
-    transaction: Callable[[int, Callable[[Connection], ApiResponse]], ApiResponse],
-) -> ApiResponse:
+    work: Callable[[Connection, RunKey], T],
+    transaction: Callable[[int, Callable[[Connection], T]], T],
+) -> T:
     """Call `work` with the run that the path identifies, or that its link stands for. Raises ApiError `not_found`."""
     name, namespace = call.path["workflow_id"], call.namespace
 
-    def resolve_and_work(conn: Connection) -> ApiResponse:
+    def resolve_and_work(conn: Connection) -> T:
         try:
             key = lookup.run_of(conn, name, namespace, follows_links=True)
         except NotFoundError:
@@ -489,13 +466,6 @@ OPERATIONS = (
         "End the wait of a workflow and its activities for a backoff or matching code", tag="workflows", status=202,
         request=EmptyBody, response=RunOut,
         problems=("not_found", "gone", "workflow_ended", "workflow_paused", "no_backoff", *KEY_PROBLEMS),
-        headers=("Location",), idempotent=True,
-    ),
-    Operation(
-        "resetWorkflow", "POST", "/workflows/{workflow_id}/reset", reset,
-        "Continue a workflow in a new run, after its failure or from an event of its history", tag="workflows",
-        status=202, request=ResetBody, response=RunOut,
-        problems=("not_found", "gone", "no_reset_point", "workflow_id_taken", *KEY_PROBLEMS),
         headers=("Location",), idempotent=True,
     ),
     Operation(

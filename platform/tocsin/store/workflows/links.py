@@ -95,6 +95,12 @@ class Request:
         """Requests to cancel, by the parent's end or by a client."""
         return [event for event in self.inbox if event.kind is Kind.CANCEL]
 
+    @property
+    def failed(self) -> repairs.FailedRequests:
+        """Failed requests that the repair of the parent repeats."""
+        items: list[Any] = [event.data for event in self.inbox if event.kind in (Kind.CANCEL, Kind.REPAIR)]
+        return next((item["failed"] for item in items if "failed" in item), {})
+
 
 @dataclass(frozen=True, slots=True)
 class Progress:
@@ -201,11 +207,16 @@ def _repair(
 ) -> tuple[RunKey, bool]:
     """Return the run that continues the workflow of the link's earlier run, and whether the link has started it."""
     status = conn.scalar(select(runs.c.status).where(run_condition(workflow)))
-    if status == RunStatus.SUCCEEDED or (status not in (None, *FINAL) and not is_starter):
+    is_finished = status == RunStatus.SUCCEEDED and not (is_starter and str(workflow) in request.failed)
+    if is_finished or (status not in (None, *FINAL) and not is_starter):
         return workflow, is_starter
     if is_starter and status is not None:
         with suppress(ConflictError):
-            return resets.reset(conn, workflow, None, "its parent was reset", by_parent=True), True
+            return resets.reset(
+                conn, workflow, None, "its parent was reset", by_parent=True, failed=request.failed
+            ), True
+    if status == RunStatus.SUCCEEDED:
+        return workflow, is_starter
     if is_starter:  # the workflow has no history, or another one has its ID
         if status not in (None, *FINAL):
             messages.terminate(conn, workflow, "its parent was reset")
@@ -224,7 +235,7 @@ def _pass_on(conn: Connection, workflow: RunKey, request: Request, is_starter: b
                 is_given_up = True
                 messages.lift_time_limit(conn)
                 if is_starter and repairs.lock(conn, workflow) not in (None, *FINAL):
-                    repairs.prepare(conn, workflow, "its parent was reset")
+                    repairs.prepare(conn, workflow, "its parent was reset", request.failed)
             elif event.kind is Kind.CANCEL and event.item != "parent":
                 messages.cancel(conn, workflow, None, event)
             elif event.kind is Kind.CANCEL:

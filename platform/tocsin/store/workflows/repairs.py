@@ -9,7 +9,7 @@ Weakness: if corrected code no longer requests a child, the rows in that child's
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -24,6 +24,7 @@ from tocsin.store.runs import cancellation
 from tocsin.store.runs.manual import run_condition
 from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.day_ranges import Days
+from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import lookup, workflow_tasks
 from tocsin.store.workflows.messages import history, key_parameters, send, table_key
 from tocsin.store.workflows.sql import REPAIR_ITEM, repair_policy
@@ -45,6 +46,8 @@ from tocsin.workflows.history.events import (
 from tocsin.workflows.messages import listed_in
 from tocsin.workflows.values.exact_json import from_text, with_text
 
+# Requests that a repair repeats although they are no causes: their numbers by the run ID of their workflow.
+FailedRequests = Mapping[str, Collection[int]]
 _NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
 _IS_LINK = runs.c.own["task"]["workflow"]["name"].astext == lookup.LINK
 _INTERRUPTED = {
@@ -103,6 +106,7 @@ class _Causes:
     raised: set[int] = field(default_factory=set)
     opened: set[int] = field(default_factory=set)  # other steps in which it may decide differently
     failed: set[int] = field(default_factory=set)  # requests to try again
+    requested: set[int] = field(default_factory=set)  # those of them that the operator has named
     handled: set[int] = field(default_factory=set)  # requests whose failures other tasks were still handling
     side_effects: set[int] = field(default_factory=set)  # to call again
 
@@ -127,24 +131,67 @@ def end(conn: Connection, key: RunKey, reason: str) -> bool:
     return False
 
 
-def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
-    """End a workflow and store its script, unless it has one; return whether it has done any work."""
-    if conn.execute(select(runs.c.own).where(run_condition(key), _IS_LINK)).first():
-        return _stop_link(conn, key, reason)
-    has_ended = end(conn, key, reason)
+def is_link(conn: Connection, key: RunKey) -> bool:
+    """Return whether a child stands for a workflow with an ID of the team."""
+    return conn.execute(select(runs.c.status).where(run_condition(key), _IS_LINK)).first() is not None
+
+
+def has_script(conn: Connection, key: RunKey) -> bool:
+    """Return whether a repair of this run is prepared, and no worker has begun it."""
     inbox = select(workflow_inbox.c.item).where(table_key(workflow_inbox, key))
-    if conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None:
+    return conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None
+
+
+def preview(conn: Connection, key: RunKey) -> tuple[list[Call], set[int]]:
+    """Return the awaited calls with their recorded outcomes, and the numbers of those that a repair continues."""
+    if not (steps := _last_chapter(history(conn, key))):
+        return [], set()
+    requests, _, causes = _analyse(conn, key, steps, ())
+    first = min(causes.raised | causes.opened | causes.withheld)
+    awaited = {
+        seq: request
+        for seq, request in requests.items()
+        if request.call.get("awaited", True) and (request.dropped is None or request.dropped >= first)
+    }
+    calls = [dict(request.call) for request in awaited.values()]
+    _add_outcomes(conn, key, awaited, causes, lambda _: True)
+    return calls, {seq for seq, request in awaited.items() if not outcome_of(request.call)}
+
+
+def _analyse(
+    conn: Connection, key: RunKey, steps: Sequence[_Step], failed: Collection[int]
+) -> tuple[dict[int, _Request], list[Call], _Causes]:
+    """Return the results of `_requests`, and the causes, which include the requests with the numbers in `failed`."""
+    requests, calls = _requests(steps, key)
+    _follow_children(conn, key, requests.values())
+    causes = _causes(steps, _ending(steps))
+    causes.opened.add(len(steps) - 1)
+    causes.failed &= requests.keys()  # the others are time limits
+    causes.handled &= requests.keys()
+    for seq in requests.keys() & failed:
+        if (step := requests[seq].ended) is not None:
+            causes.failed.add(seq)
+            causes.requested.add(seq)
+            causes.withheld.add(step)
+    return requests, calls, causes
+
+
+def _ending(steps: Sequence[_Step]) -> Event | None:
+    return next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
+
+
+def prepare(conn: Connection, key: RunKey, reason: str, failed: FailedRequests) -> bool:
+    """End a workflow and store its script, unless it has one; return whether it has done any work."""
+    if is_link(conn, key):
+        return _stop_link(conn, key, reason, failed)
+    has_ended = end(conn, key, reason)
+    if has_script(conn, key):
         return True
     steps = _last_chapter(history(conn, key))
     if not steps:
         return False
-    ending = next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
-    requests, calls = _requests(steps, key)
-    _follow_children(conn, key, requests.values())
-    causes = _causes(steps, ending)
-    causes.opened.add(len(steps) - 1)
-    causes.failed &= requests.keys()  # the others are time limits
-    causes.handled &= requests.keys()
+    ending = _ending(steps)
+    requests, calls, causes = _analyse(conn, key, steps, failed.get(str(key), ()))
     first = min([*causes.raised, *causes.opened, *causes.withheld, *_correctable_steps(requests, causes)])
     for seq in causes.handled:
         requests[seq].call["failed"] = True
@@ -156,7 +203,7 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
         for call in calls
     ]
     unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
-    _add_outcomes(conn, key, unsettled, causes.failed, reason)
+    _add_outcomes(conn, key, unsettled, causes, lambda child: prepare(conn, child, reason, failed))
     calls += [
         entry.call | ({"step": entry.step} if entry.step >= first else {}) for entry in unsettled.values()
     ]
@@ -176,14 +223,17 @@ def prepare(conn: Connection, key: RunKey, reason: str) -> bool:
     )
 
 
-def _stop_link(conn: Connection, link: RunKey, reason: str) -> bool:
+def _stop_link(conn: Connection, link: RunKey, reason: str, failed: FailedRequests) -> bool:
     """Ask a link to prepare its workflow, which may be in another shard; return whether it has started one."""
+    request = {"reason": reason, "failed": {run: sorted(seqs) for run, seqs in failed.items()}}
     if lock(conn, link) not in (None, *FINAL):
         # The workflow must not clean up for the end of its parent, because it may be continued.
         columns = workflow_inbox.c
         by_parent = (columns.kind == Kind.CANCEL.value, columns.item == "parent")
         conn.execute(workflow_inbox.delete().where(table_key(workflow_inbox, link), *by_parent))
-        send(conn, link, Kind.CANCEL, REPAIR_ITEM, {"reason": reason})
+        send(conn, link, Kind.CANCEL, REPAIR_ITEM, request)
+    elif failed:  # for the next run of the link
+        deliver(conn, link, [Event(kind=Kind.REPAIR, at=database_now(conn), data=from_json(request))])
     return lookup.linked_run(lookup.record_of(conn, link)) is not None
 
 
@@ -324,7 +374,11 @@ def _is_cancel_by_parent(event: Event) -> bool:
 
 
 def _add_outcomes(
-    conn: Connection, key: RunKey, requests: dict[int, _Request], failed: set[int], reason: str
+    conn: Connection,
+    key: RunKey,
+    requests: dict[int, _Request],
+    causes: _Causes,
+    prepare_child: Callable[[RunKey], bool],
 ) -> None:
     """Give each call the outcome that the new run gets; a call without one is executed again or continued."""
     unread = select(workflow_inbox.c.data).where(
@@ -333,6 +387,7 @@ def _add_outcomes(
     for ended in map(from_text, filter(None, conn.execute(unread).scalars())):
         if ended["seq"] in requests:
             requests[ended["seq"]].call |= outcome_of(ended)
+    failed = causes.failed
     open_seqs = [seq for seq, entry in requests.items() if seq in failed or not outcome_of(entry.call)]
     statement = text(Days.with_children([key]).bind(_RUNS))
     rows = {
@@ -344,14 +399,17 @@ def _add_outcomes(
             continue
         recorded = outcome_of(request.call)
         call = request.call = without(request.call, *OUTCOME) | ({"failed": True} if seq in failed else {})
-        if row is not None and row.status == RunStatus.SUCCEEDED:
+        is_requested = seq in causes.requested
+        if row is not None and row.status == RunStatus.SUCCEEDED and not is_requested:
             call |= _outcome(row)
         elif recorded.get("reason") == REPEATED_WORK:
             call |= recorded
         elif call["kind"] == Kind.CHILD_WANTED:
             child = own_run(key, seq) if row is not None else parse_run_id(call["runId"])
             assert child is not None
-            call |= {"runId": str(child), "hasWork": prepare(conn, child, reason)}
+            call |= {"runId": str(child), "hasWork": prepare_child(child)}
+        elif is_requested:
+            continue
         elif row is None:  # it belongs to an earlier run, or has never become a run
             call |= _final_failure(conn, call, recorded) if call.get("failed") else {}
         elif row.started_at is not None and is_unrepeatable(row.retry_policy):

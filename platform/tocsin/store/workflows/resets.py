@@ -46,12 +46,18 @@ WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at AN
 
 
 def reset(
-    conn: Connection, key: RunKey, event: int | None, reason: str | None, *, by_parent: bool = False
+    conn: Connection,
+    key: RunKey,
+    event: int | None,
+    reason: str | None,
+    *,
+    by_parent: bool = False,
+    failed: repairs.FailedRequests | None = None,
 ) -> RunKey:
     """Start a new run with a copy of the history before `event`, and return its key.
 
     Without `event`, or with the number of the event that ended the workflow, the workflow is repaired. A repair
-    `by_parent` also continues a workflow that its parent has cancelled.
+    `by_parent` also continues a workflow that its parent has cancelled. `failed` is from `repair_plans`.
 
     Raises ConflictError `no_reset_point` or `workflow_id_taken`.
     """
@@ -72,13 +78,19 @@ def reset(
     _refuse_second_run(conn, key, live, is_repair=first_omitted is None)
     if first_omitted is None and not by_parent:
         _refuse_cancelled(conn, key)
+    if failed is not None and not by_parent and repairs.has_script(conn, key):
+        raise ConflictError(
+            f"no worker has begun the last repair of workflow {key}, so its failed calls are not known yet",
+            code="no_reset_point",
+            fix="start a worker with its code, and then reset the workflow again",
+        )
     new = manual.rerun(conn, key, may_be_live=True) if run.own is None else _continue_detached(conn, key)
     # A worker reads the history only of runs that have started before.
     values = {"labels": None if run.labels is None else Jsonb(run.labels), "kept_time": run.kept_time}
     stands_for = (run.stands_for or key.scheduled_at) if run.own is None else None
     driver(conn).execute(details.MARK_RESET, run_arguments(new) | values | {"stands_for": stands_for})
     if first_omitted is None:
-        repairs.prepare(conn, key, reason)
+        repairs.prepare(conn, key, reason, failed or {})
         statement = Days.of_keys([key]).bind(sql.CONTINUE)
         driver(conn).execute(statement.encode(), continuation_arguments([(key, new)]))
     else:
@@ -141,8 +153,7 @@ def _input_number(conn: Connection, key: RunKey, number: int | None) -> int | No
     events = history(conn, key, (number or 1) - 1, limit=2)
     event = dict(events).get(number or 0)
     if number is None:
-        inbox = select(workflow_inbox.c.item).where(table_key(workflow_inbox, key))
-        if events or conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first():
+        if events or repairs.has_script(conn, key):
             return None
     elif event is not None and event.kind in (INPUTS | ENDINGS) - {Kind.STARTED}:
         return None if event.kind in ENDINGS and len(events) == 1 else number

@@ -58,6 +58,7 @@ from tocsin.workflows.history.events import (
 from tocsin.workflows.history.rules import CURRENT_RULES, Rules, chapter_rules, rules_of_chapter
 from tocsin.workflows.values import data
 from tocsin.workflows.values.plain_json import json_size
+from tocsin.workflows.values.signatures import signature_of
 
 log = logging.getLogger(__name__)
 PYTHON = ".".join(platform.python_version_tuple()[:2])
@@ -606,7 +607,8 @@ class Execution(Decisions):
 
     def _chapter_arguments(self, values: Continued) -> tuple[list[Any], dict[str, Any]]:
         try:
-            return self.arguments(self.workflow.function, values)
+            function = self.workflow.function
+            return signature_of(function).with_own_defaults(*self.arguments(function, values))
         except Exception as error:
             self.arguments_error = describe(error)
             raise

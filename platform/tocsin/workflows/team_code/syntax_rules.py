@@ -1,4 +1,4 @@
-"""Rules that check a function's own code: the order of sets, changes of module variables, calls of Django and Celery.
+"""Rules for a function's own code: the order of sets, shared variables, and calls of Django and Celery.
 
 The rules avoid false alarms. Sets of tasks and of numbers have the same order on each worker, and a set that starts
 empty may contain tasks, so they are not reported. A loop over a set in a variable is reported if its order can
@@ -12,6 +12,9 @@ import inspect
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import Any
+
+from tocsin.workflows import captures
+from tocsin.workflows.decorators import activity, workflow
 
 _ORDERED = frozenset({"create_task", "ensure_future", "Task", "Future", "int", "float", "bool"})
 _KEEP_ORDER = frozenset({"enumerate", "filter", "iter", "list", "map", "reversed", "tuple", "zip"})
@@ -42,6 +45,31 @@ def findings(tree: ast.Module, resolve: Callable[[ast.AST], Any]) -> Iterator[Fi
     yield from _Sets(tree).findings()
     yield from _changed_variables(tree, resolve)
     yield from _library_calls(tree, resolve)
+    yield from _capturing_definitions(tree, resolve)
+
+
+def _capturing_definitions(tree: ast.Module, resolve: Callable[[ast.AST], Any]) -> Iterator[Finding]:
+    """Yield the activities and workflows that a function defines with its own variables."""
+
+    def defines(node: ast.AST) -> bool:
+        decorator = resolve(node.func if isinstance(node, ast.Call) else node)
+        return decorator is activity or decorator is workflow
+
+    nodes, variables = list(ast.walk(tree)), _bindings(tree).keys()
+    passed = [
+        node.args[0] for node in nodes if isinstance(node, ast.Call) and node.args and defines(node.func)
+    ]
+    passed_names = {node.id for node in passed if isinstance(node, ast.Name)}
+    for node in nodes:
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda) or node is tree.body[0]:
+            continue
+        name, body = ("step", [node.body]) if isinstance(node, ast.Lambda) else (node.name, node.body)
+        if node in passed or name in passed_names or any(map(defines, getattr(node, "decorator_list", ()))):
+            inner = [part for statement in body for part in ast.walk(statement)]
+            used = {part.id for part in inner if isinstance(part, ast.Name)} - _bindings(node).keys()
+            used |= {variable for part in inner if isinstance(part, ast.Nonlocal) for variable in part.names}
+            if captured := (used | captures.names_in_defaults(node.args)) & variables:
+                yield node, *captures.describe(name, captured)
 
 
 def _library_calls(tree: ast.Module, resolve: Callable[[ast.AST], Any]) -> Iterator[Finding]:
@@ -138,7 +166,7 @@ class _Sets:
         return not (isinstance(parent, ast.Set) or _calls(parent, _IGNORE_ORDER))
 
 
-def _bindings(tree: ast.Module) -> dict[str, list[ast.AST | None]]:
+def _bindings(tree: ast.AST) -> dict[str, list[ast.AST | None]]:
     """Return the values of each local name; None for a value that is only known at run time."""
     bindings: dict[str, list[ast.AST | None]] = defaultdict(list)
     handled = set()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from types import MethodType, SimpleNamespace
 from typing import Any, get_type_hints
@@ -36,6 +38,18 @@ class Signature:
     def types(self) -> dict[str, Any]:
         """Annotations by name."""
         return {} if self.unresolved and not chapter_rules.get().resolves_each_annotation else self.resolved
+
+    def with_own_defaults(self, args: list[Any], kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """Return the arguments with copies of the mutable defaults, which all calls of a process would share."""
+        copies = {}
+        for position, (name, parameter) in enumerate(self.parameters.parameters.items()):
+            is_open = parameter.kind is parameter.POSITIONAL_OR_KEYWORD and position >= len(args)
+            if (is_open or parameter.kind is parameter.KEYWORD_ONLY) and not isinstance(
+                parameter.default, Hashable
+            ):
+                with suppress(TypeError):  # it has a lock or a connection
+                    copies[name] = deepcopy(parameter.default)
+        return args, copies | kwargs
 
 
 def signature_of(function: Callable[..., Any]) -> Signature:
