@@ -55,6 +55,7 @@ BENCHES = {
         small=_arguments("--jobs 100 --large-jobs 300 --shapes quota --large plain usual"),
     ),
     "spread": Bench(script="spread", small=_arguments("--rates 100 500 --seconds 2 --burst 100")),
+    "neighbours": Bench(script="neighbours", small=_arguments("--waiting 500 --seconds 1 --brokers redis")),
     "size": Bench(script="size", small=_arguments("--jobs 2000 --calls 3 --burst 100 --seconds 2")),
     "apply": Bench(script="apply", small=_arguments("--jobs 100")),
     "limits": Bench(script="limits", small=_arguments("--keyed 500 --team 500 --free 0 --seconds 1")),

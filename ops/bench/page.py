@@ -49,6 +49,11 @@ CHAPTERS = {
         "Jobs with the overlap policy `skip` are created through the REST API and are due every ten seconds, evenly spread. "
         "The CPU of a run includes the idle work of node, worker, PostgreSQL and RabbitMQ.",
     ),
+    "neighbours": (
+        "A host that hangs",
+        "One worker makes 100 calls a second to four healthy hosts, whose lateness is measured. Then 10,000 runs of the same team and "
+        "tier become due in one second, for a host that accepts their requests and does not respond.",
+    ),
     "size": (
         "Ten million jobs",
         "One database holds ten million jobs, which are written with SQL and not due, and ten million runs of the last day, of "
@@ -71,7 +76,7 @@ MAIN = (
     "spread",
 )  # benchmarks behind docs/operation/performance.md and docs/operation/capacity.md
 # The others examine a component, and write their load to the database or the broker themselves.
-_THROUGH_PUBLIC_INTERFACES = (*MAIN, "apply", "streams")
+_THROUGH_PUBLIC_INTERFACES = (*MAIN, "neighbours", "apply", "streams")
 _SHAPES = ("plain", "usual")
 _SYSTEMS = (
     "tocsin",

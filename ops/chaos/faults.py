@@ -8,12 +8,19 @@ from __future__ import annotations
 
 import signal
 import time
+from uuid import uuid4
 
 from chaos import server_faults
 from chaos.cluster import Cluster
-from chaos.history import Fault
+from chaos.history import Fault, instant
 from chaos.scene import GUEST, Break, Scene
+from tests.support.receiver import Receiver
 from tests.support.services import FAKETIME
+from tocsin import Client
+from tocsin.config.settings import Settings
+
+_SLOTS = Settings.model_fields["worker_slots"].default
+_ARRIVAL_SECONDS = 4.0  # in which the runs of a hanging target become due
 
 
 def _kill(role: str) -> Break:
@@ -123,6 +130,28 @@ def _wrong_clock(scene: Scene) -> str:
     return f"{member.name} {shift}"
 
 
+def _hanging_target(scene: Scene) -> str:
+    """Let more runs than the workers have slots call a further target, which responds only at the end."""
+    count = (_SLOTS + 50) * len(scene.members("worker"))
+    log = scene.cluster.directory / f"hanging-{uuid4().hex[:8]}.jsonl"
+    with Receiver(log) as target, Client(scene.cluster.api_url, timeout=60) as client:
+        first, task = time.time() + 3, {"http": {"url": f"{target.url}/hold"}}
+        jobs = [
+            {"name": f"{log.stem}-{number}", "task": task, "schedule": {"at": instant(at).isoformat()}}
+            for number in range(count)
+            for at in [first + _ARRIVAL_SECONDS * number / count]
+        ]
+        for start in range(0, count, 500):
+            client.request(
+                "POST", "/jobs/apply", {"jobs": [{"job": job} for job in jobs[start : start + 500]]}
+            )
+        scene.stop.wait(first + _ARRIVAL_SECONDS - time.time())
+        scene.hold()
+        target.release()
+        target.wait_for(lambda request: request.path == "/hold", count=count)
+    return ""
+
+
 def _nothing(scene: Scene) -> str:
     return ""
 
@@ -140,6 +169,7 @@ CHEAP: dict[str, Break] = {
     "part-worker-postgres": _part("worker", "pg"),
     "part-worker-rabbitmq": _part("worker", "mq"),
     "lost-commit": _lost_commit,
+    "hanging-target": _hanging_target,
     "slow-postgres": server_faults.slow_postgres,
     "silent-postgres": server_faults.silent_postgres,
     "isolation-level": server_faults.isolation_level,

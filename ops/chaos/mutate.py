@@ -50,6 +50,7 @@ MUTANTS = [
     _mutant("let-overlap", "overlap"),
     _mutant("ignore-version", "stale"),
     _mutant("ignore-upstream", "premature"),
+    _mutant("take-all-slots", "late", faults="hanging-target"),
     replace(_mutant("no-check", "stale"), has_lead=True),
 ]
 

@@ -29,7 +29,7 @@ REACH = {
     "silent-postgres": 20.0, "isolation-level": 0.0, "connection-limit": 8.0,
     "kill-rabbitmq-leader": 10.0, "pause-rabbitmq-leader": 10.0, "memory-alarm": 8.0,
     "kill-zookeeper-leader": 8.0, "pause-zookeeper-leader": 8.0,
-    "outage": 12.0, "blackout": 15.0, "none": 0.0,
+    "outage": 12.0, "blackout": 15.0, "hanging-target": 0.0, "none": 0.0,
 }  # fmt: skip
 # These faults can kill or pause a worker, or block its heartbeat. A dead node or broker costs no lease.
 LOSES_LEASE = frozenset(
@@ -75,12 +75,14 @@ def recovery(history: History) -> float | None:
 def concerning(history: History, job_id: str, *, uses_services: bool = False) -> list[Fault]:
     """Return the faults that can affect a job, excluding faults of databases without its partition.
 
+    A hanging target affects no job of the workload, not even while it hangs.
     A node's services have one thread for all databases, which waits until a silent one is detected.
     """
     shard = (int(job_id[-3:] or "0", 16) % PARTITIONS) * history.shards // PARTITIONS
     return [
         fault
         for fault in history.faults
+        if fault.kind != "hanging-target"
         if not re.fullmatch(r"pg\d+", fault.target)
         or fault.target == f"pg{shard}"
         or (uses_services and fault.kind == "silent-postgres")

@@ -31,9 +31,8 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import ACTIVITY, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
-from tocsin_tasks import runners
+from tocsin_tasks import open_files, runners
 from tocsin_tasks.execution.observer import Counters
-from tocsin_tasks.execution.prefetch import prefetch_count
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
 from tocsin_tasks.messages.consumer import ExecutorStep, TocsinConsumer
 from tocsin_tasks.own_broker import OwnBrokerApp
@@ -141,6 +140,7 @@ def make_app(
     settings: Settings, tiers: Sequence[Tier] = tuple(Tier), beat: BeatProcess | None = None
 ) -> TocsinApp:
     """Return the app for these settings and tiers; it does not connect yet."""
+    settings = open_files.fit_slots(settings)
     only_canvas = bool(settings.celery_app) and not settings.workflow_modules and beat is None
     if only_canvas:
         settings = settings.model_copy(update={"workflows": runners.CANVAS_MODULE, "release": ""})
@@ -199,7 +199,8 @@ def _configuration(settings: Settings, queues: list[str]) -> dict[str, Any]:
         "task_create_missing_queues": False,
         "worker_pool": f"{__name__}:{UnusedPool.__name__}",
         "worker_concurrency": 1,
-        "worker_prefetch_multiplier": prefetch_count(settings),
+        # The current and the next batch of claims.
+        "worker_prefetch_multiplier": min(2 * settings.claim_batch, settings.worker_slots),
         "worker_consumer": f"{TocsinConsumer.__module__}:{TocsinConsumer.__qualname__}",
         "worker_enable_prefetch_count_reduction": False,
         # Celery has no running tasks here, so nothing is cancelled; with False it logs a warning at each loss.

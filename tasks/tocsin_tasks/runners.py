@@ -11,6 +11,7 @@ from tocsin.config.settings import Settings
 from tocsin.library_versions import check_library_of
 from tocsin.model.tasks.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
+from tocsin_tasks.execution.admission import Admission
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.runner import Runner
@@ -63,12 +64,20 @@ def slot_groups(
     `beat`: see CeleryRunner.
     """
     settings = worker.settings
-    slots = {kind: Attempts(count) for kind, count in slot_counts(settings).items()}
+    per_host = {"http": settings.http_per_host} if settings.http_per_host else {}
+    slots = {
+        kind: Attempts(
+            Admission(count, worker.queues_of(kind))
+            if kind
+            else Admission(count, worker.queues_of(kind), has_urgent_kinds=True, max_per_target=per_host)
+        )
+        for kind, count in slot_counts(settings).items()
+    }
     if COMMAND in slots:
         from tocsin_tasks.processes.commands import CommandRunner
 
         return {COMMAND: SlotGroup(worker, COMMAND, slots[COMMAND], {COMMAND: CommandRunner(settings)})}
-    http = HttpRunner(settings)
+    http = HttpRunner(settings, on_limit=slots[""].admission.set_limit)
     runners: dict[str, Runner] = {
         "http": http,
         "celery": CeleryRunner(settings, beat),

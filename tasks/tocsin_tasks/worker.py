@@ -27,7 +27,6 @@ from tocsin.telemetry import endpoint, logs
 from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, UnusedPool, make_app
 from tocsin_tasks.collector import WorkerMetrics
-from tocsin_tasks.http import connection_pool
 
 logger = logging.getLogger(__name__)
 NO_ENGINE = 69  # exit code when the container engine cannot be reached (EX_UNAVAILABLE)
@@ -35,7 +34,6 @@ NO_ENGINE = 69  # exit code when the container engine cannot be reached (EX_UNAV
 
 def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
     """Run the worker until it is stopped; return the exit code of the process."""
-    connection_pool.reserve(settings.worker_slots)
     import_module("httpx")  # otherwise the first HTTP runs would wait for the import
     app = make_app(settings, tiers)
     try:

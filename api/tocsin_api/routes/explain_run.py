@@ -23,6 +23,7 @@ from tocsin.model.status import FINAL, Overlap, Reason, RunOrigin, RunStatus
 from tocsin.model.tasks.task_kinds import worker_command
 from tocsin.model.upstream import Absence, UpstreamState
 from tocsin.store.cluster import maintenance_mode
+from tocsin.store.cluster.workers import describe_slot_holders
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
 from tocsin.store.run_sql.held_runs import HELD_UNTIL
@@ -99,6 +100,7 @@ class _Facts:
     limit: SharedLimit | None
     earlier: list[Blocker]
     unconfirmed: bool
+    awaited_target: str | None  # see `wait_causes.awaited_target`
     note: str  # last line of a running attempt's log, if the worker has written it
 
 
@@ -133,6 +135,7 @@ def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
         limit=wait_causes.shared_limit(conn, key) if run.row.reason == Reason.LIMIT else None,
         earlier=earlier,
         note=logs.last_note(conn, key, run.row.attempt) if run.row.status == RunStatus.RUNNING else "",
+        awaited_target=wait_causes.awaited_target_of(conn, key),
         unconfirmed=run.row.status == RunStatus.QUEUED
         and wait_causes.is_unconfirmed(conn, key, run.row.fired_at),
     )
@@ -315,15 +318,33 @@ def _queued(call: Call, facts: _Facts) -> Iterable[Cause]:
             else f"Start a worker: {worker_command(row.task_kind, row.tier, facts.pool)}",
             since=row.fired_at,
         )
-    elif workers.running >= workers.slots:
+    elif target := facts.awaited_target:
         yield Cause(
             code="workers_full",
-            detail=f"All {workers.slots} slots of the workers for {queue} are in use.",
+            detail=f"Waiting for {target}, which gets no further slots for now.{_holders(call, workers)}",
+            fix=f"Check why {target} is slow or unreachable. If it is healthy, ask an operator for more slots.",
+            since=row.fired_at,
+        )
+    elif facts.awaited_target is not None or workers.running >= workers.slots:
+        yield Cause(
+            code="workers_full",
+            detail=f"The workers for {queue} have no free slot.{_holders(call, workers)}",
             fix="Wait, or start another worker.",
             since=row.fired_at,
         )
     else:
         yield Cause(code="queued", detail=f"The run is in the queue of {queue}.", since=row.fired_at)
+
+
+def _holders(call: Call, workers: wait_causes.Workers) -> str:
+    """Return a sentence about the targets with the most slots. Only operators see those of other teams."""
+    holders = [
+        holder
+        if call.principal.operator or holder.team == call.namespace
+        else holder._replace(target="other teams")
+        for holder in workers.slot_holders
+    ]
+    return f" Slots in use: {describe_slot_holders(holders)}." if holders else ""
 
 
 def _behind_own_job(facts: _Facts) -> Cause:

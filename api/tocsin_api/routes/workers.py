@@ -18,6 +18,7 @@ from tocsin.model.access import Scope
 from tocsin.model.duration import Document
 from tocsin.model.responses import Out
 from tocsin.model.status import Duty
+from tocsin.store.cluster.workers import MAX_SLOT_HOLDERS, read_slot_holders
 from tocsin.store.runs import wait_causes
 from tocsin.store.schema.tables import partitions, workers
 from tocsin.store.shards.merged_lists import newest_first
@@ -30,6 +31,14 @@ class DutyBody(Document):
     """Requested state of a worker."""
 
     duty: Duty
+
+
+class SlotHolderOut(Out):
+    """Target whose runs occupy slots of a worker."""
+
+    target: str = Field(description="Host, image, function or activity; for a command, its job.")
+    team: str
+    slots: int
 
 
 class WorkerOut(Out):
@@ -45,8 +54,9 @@ class WorkerOut(Out):
     )
     slots: int = Field(description="Maximum number of concurrent runs.")
     running: int = Field(
-        description="Runs in progress. Can exceed `slots`, since runs that wait for their target use no slot."
+        description="Runs in progress. Can exceed `slots`, since a result that waits to be stored may use no slot."
     )
+    slot_holders: list[SlotHolderOut] = Field(description="Targets with the most slots, the largest first.")
     hosts_down: list[str] = Field(
         description="Hosts with an open circuit breaker, which the worker calls only occasionally."
     )
@@ -94,7 +104,11 @@ def index(call: Call) -> ApiResponse:
 
 def _view(row: Any) -> Json:
     pools = {parse_queue(queue)[1].partition("@")[0] for queue in row.queues or ()}
-    return serialize(WorkerOut, row, pools=sorted(pools), teams=row.teams or [])
+    holders = sorted(read_slot_holders([row.slot_holders]), key=lambda holder: -holder.slots)
+    return serialize(
+        WorkerOut, row, pools=sorted(pools), teams=row.teams or [],
+        slot_holders=[serialize(SlotHolderOut, holder) for holder in holders[:MAX_SLOT_HOLDERS]],
+    )  # fmt: skip
 
 
 def list_nodes(call: Call) -> ApiResponse:

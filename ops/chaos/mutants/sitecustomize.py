@@ -156,6 +156,13 @@ def no_check() -> None:
     _patch(reservations, "claim", claim_all)
 
 
+def take_all_slots() -> None:
+    """Let one target take all slots of its tier."""
+    from tocsin_tasks.execution import admission
+
+    _patch(admission, "SLOTS_PER_FREE_SLOT", 1_000_000)
+
+
 MUTANTS = {
     "drop-trigger": drop_trigger,
     "fire-early": fire_early,
@@ -167,6 +174,7 @@ MUTANTS = {
     "ignore-version": ignore_version,
     "ignore-upstream": ignore_upstream,
     "no-check": no_check,
+    "take-all-slots": take_all_slots,
 }
 
 _name = os.environ.get("CHAOS_MUTANT", "")

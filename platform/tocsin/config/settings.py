@@ -204,7 +204,7 @@ class ProcessSettings(BaseSettings):
     functions: str = Field(
         "", description="Modules with `@job` functions that this worker executes, separated by `,`."
     )
-    function_slots: int = Field(4, ge=1, le=1000, description="Concurrent functions of one worker process.")
+    function_slots: int = Field(6, ge=1, le=1000, description="Concurrent functions of one worker process.")
 
     @property
     def function_modules(self) -> list[str]:
@@ -418,7 +418,7 @@ class Settings(
         5.0,
         gt=0,
         le=600,
-        description="Time after which a worker returns a message to the broker if it cannot claim its run.",
+        description="Time after which a worker returns a message to the broker if the run's database is down.",
     )
     celery_app: str = Field(
         "",
@@ -566,8 +566,8 @@ class Settings(
         0,
         ge=0,
         le=20_000,
-        description="Concurrent calls from one worker to one origin; further calls wait, within their timeout. "
-        "0: no limit except the worker's slots.",
+        description="Concurrent calls from one worker to one host; further runs stay queued. "
+        "0: only the host's share of the slots limits them.",
     )
     signing_key: SecretStr = Field(
         SecretStr(""),

@@ -99,6 +99,7 @@ KINDS: dict[str, Kind] = {
         N,
         "if this is not intended, cancel stuck runs or increase the limit (`concurrency`, or TOCSIN_POLICY_FILE)",
     ),
+    "slots_awaited": Kind(W, "check why these targets are slow; if they are healthy, add workers or slots"),
     "workflows_stuck": Kind(
         W, "see what they wait for with `tocsin workflow list --stuck`, with a token of that team"
     ),

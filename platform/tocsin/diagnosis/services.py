@@ -187,6 +187,7 @@ CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
     unserved_releases,
     teams.shared_code,
     teams.unserved_teams,
+    waiting_work.slow_targets,
     waiting_work.stuck_workflows,
     waiting_work.upstream_jobs,
     tokens,

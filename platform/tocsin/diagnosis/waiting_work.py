@@ -1,13 +1,15 @@
-"""Checks for jobs and workflows that wait for a person. They are left out unless all shards work."""
+"""Checks for jobs, runs and workflows that wait. They are left out unless all shards work."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.ids import partition_of_name
 from tocsin.store.cluster import teams
+from tocsin.store.cluster.workers import describe_slot_holders, read_slot_holders
 from tocsin.store.shards.arrays import array
 from tocsin.store.workflows import listing, waits
 
@@ -24,6 +26,13 @@ _EXISTING = """
 SELECT namespace, name FROM unnest(%s::int2[], %s::text[], %s::text[]) AS k (partition_id, namespace, name)
 JOIN jobs USING (partition_id, namespace, name) WHERE deleted_at IS NULL
 """
+_WAIT_SECONDS = 10  # shorter waits for a slot are normal
+# Index: runs_queued, overflow_pkey. Cost: the queued runs.
+_AWAITED_TARGETS = f"""
+SELECT o.target, count(*) FROM live_runs r JOIN overflow o USING (job_id, scheduled_at, attempt)
+WHERE r.status = 'queued' GROUP BY o.target HAVING min(o.added_at) < now() - interval '{_WAIT_SECONDS} s'
+"""
+_SLOT_HOLDERS = "SELECT slot_holders FROM workers WHERE expires_at > clock_timestamp()"
 
 
 def _is_complete(cluster: Cluster) -> bool:
@@ -48,6 +57,19 @@ def stuck_workflows(cluster: Cluster) -> Iterator[Finding]:
         conditions = listing.WorkflowFilter(namespace=team, is_stuck=True)
         if stuck := [item.workflow_id for item in listing.page(shards, conditions, None, _MAX_NAMED + 1)]:
             yield finding("workflows_stuck", f"stuck workflows of team {team}: {_listed(stuck)}")
+
+
+def slow_targets(cluster: Cluster) -> Iterator[Finding]:
+    """Check for runs that workers do not admit, and name the targets that occupy the slots."""
+    if cluster.first is None or not _is_complete(cluster):
+        return
+    counts: Counter[str] = Counter()
+    for conn in cluster.databases.values():
+        counts.update(dict(conn.execute(_AWAITED_TARGETS.encode()).fetchall()))
+    if waits := [f"{count:,} for {target or 'a free slot'}" for target, count in counts.most_common()]:
+        holders = read_slot_holders(column for (column,) in cluster.first.execute(_SLOT_HOLDERS))
+        in_use = f"; slots in use: {describe_slot_holders(holders)}" if holders else ""
+        yield finding("slots_awaited", f"runs wait: {_listed(waits)}{in_use}")
 
 
 def upstream_jobs(cluster: Cluster) -> Iterator[Finding]:

@@ -17,6 +17,10 @@ from types import CodeType
 from typing import Any
 
 
+class DefiningDecorator:
+    """Base class of `workflow` and `activity`, by which the checks of the source recognize them."""
+
+
 def describe(name: str, variables: Collection[str]) -> tuple[str, str]:
     """Return the problem of a definition that captures these variables, and its fix."""
     names = ", ".join(sorted(variables))

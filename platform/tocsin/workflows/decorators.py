@@ -29,6 +29,7 @@ from uuid import UUID
 from tocsin.workflows import hooks, messages, messaging, steps
 from tocsin.workflows.activity_context import ActivityInfo
 from tocsin.workflows.activity_context import current as current_activity
+from tocsin.workflows.captures import DefiningDecorator
 from tocsin.workflows.definitions import (
     Activity,
     Workflow,
@@ -149,7 +150,7 @@ class WorkflowInfo:
         return self.events >= WARN_EVENTS or self.is_large
 
 
-class WorkflowApi:
+class WorkflowApi(DefiningDecorator):
     """The name `workflow`: a decorator, and functions for the code of workflows."""
 
     logger = WorkflowLogger()  # `workflow.logger.info("charged %s", order)` is silent in replays
@@ -350,7 +351,7 @@ class ActivityDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> Activity[P, R]: ...
 
 
-class ActivityApi:
+class ActivityApi(DefiningDecorator):
     """The name `activity`: a decorator, and functions for the code of activities."""
 
     once = staticmethod(steps.once)

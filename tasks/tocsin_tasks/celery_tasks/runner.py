@@ -27,7 +27,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from datetime import datetime
@@ -223,10 +223,9 @@ class CeleryRunner(Runner):
         ask = self._inquirer.inquire if claimed.is_sent else self._inquirer.outcome_in_backend
         attempt.has_effects = False
         try:
-            with attempt.without_slot() if claimed.is_sent else nullcontext():
-                async with asyncio.timeout(INQUIRY_SECONDS):
-                    app = await self._in_thread(partial(self._app_for, task, claimed))
-                    outcome = await ask(claimed, app, self._task_id(task, claimed), step)
+            async with asyncio.timeout(INQUIRY_SECONDS):
+                app = await self._in_thread(partial(self._app_for, task, claimed))
+                outcome = await ask(claimed, app, self._task_id(task, claimed), step)
         except NoEvidenceError as error:
             return postponed(str(error))
         except (BrokerError, ForeignAppError, TimeoutError) as error:

@@ -66,7 +66,7 @@ class DockerRunner(Runner):
         """No `attempts` start while the engine is unavailable."""
         self._policy, self._limit = settings.policy, settings.output_limit
         self._engine, self._images, self._live = engine, Images(engine), LiveLogs(settings)
-        self._watch = Watch(engine, look=settings.docker_look, on_change=attempts.set_available)
+        self._watch = Watch(engine, look=settings.docker_look, on_change=attempts.admission.set_available)
         self._janitor = Janitor(
             engine,
             settings.shards,

@@ -1,17 +1,16 @@
-"""Attempts in progress in a worker process, and the slots that limit them.
+"""Attempts in progress in a worker process.
 
 An attempt holds its slot from before its claim until its result is stored, so neither running attempts nor unwritten
-results can pile up. An attempt that can only wait (for its target, for a host that does not respond, or with a
-deferred result) lends its slot to others meanwhile, and so does a workflow task while its history is read or written.
-Used only on the executor's loop.
+results can pile up. An attempt with a deferred result lends its slot to others meanwhile, and so does a workflow task
+while its history is read or written. Used only on the executor's loop.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
@@ -24,6 +23,7 @@ from tocsin.model.tasks.polling import LAST_POLL_SECONDS, POLL_SECONDS
 from tocsin.model.tasks.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
+from tocsin_tasks.execution.admission import Admission, Slot
 
 logger = logging.getLogger(__name__)
 # Maximum attempts waiting without a slot; each needs some kilobytes and a place in the heartbeat.
@@ -51,6 +51,7 @@ class Preparation:
     secrets: Secrets | None = None  # None until they have been read
     work: Any = None  # result of `Runner.prepare` with these secrets
     due_at: float = 0.0  # monotonic time at which the run became due
+    expires_at: float = inf  # monotonic time after which a node has fired the run
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -71,6 +72,7 @@ class Attempt:
     begun: bool = False
     has_effects: bool = False  # its runner has begun work that another worker would repeat, not continue
     ends_by_itself: bool = False  # its runner watches `stopped` during a drain, and is not cancelled then
+    slot: Slot = field(default_factory=lambda: Slot("", ""))
     slots: Attempts | None = None  # group that the attempt belongs to
     lent: bool = False  # whether its slot is lent to others
     stopped: Stop | None = None
@@ -91,9 +93,9 @@ class Attempt:
             return self.deadline
         return min(self.claimed_at + POLL_SECONDS, max(self.deadline, self.claimed_at + LAST_POLL_SECONDS))
 
-    @contextmanager
-    def without_slot(self) -> Iterator[None]:
-        """Wait inside this block without holding a slot; afterwards the attempt has one, free or not."""
+    @asynccontextmanager
+    async def without_slot(self) -> AsyncIterator[None]:
+        """Wait inside this block without holding a slot; afterwards the attempt gets the next free one."""
         slots = self.slots
         if slots is None or not slots.lend(self):
             yield
@@ -102,6 +104,7 @@ class Attempt:
             yield
         finally:
             slots.take_back(self)
+        await slots.admission.wait_until_free()
 
     def stop(self, reason: Stop) -> None:
         """Stop the attempt; the first reason stays. An attempt that has ended is not changed."""
@@ -117,13 +120,11 @@ class Attempt:
 class Attempts:
     """Attempts in progress by run, and their slots."""
 
-    def __init__(self, slots: int) -> None:
-        self.slots = slots
-        self._free = slots
-        self._closed = False
+    def __init__(self, admission: Admission) -> None:
+        self.admission = admission
         self._lent = 0
         self._by_key: dict[RunKey, Attempt] = {}
-        self._changed = asyncio.Event()
+        self._removed = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -136,36 +137,8 @@ class Attempts:
         """Return a copy of the list, which stays unchanged while attempts begin and end."""
         return list(self._by_key.values())
 
-    @property
-    def free(self) -> int:
-        """Return the number of free slots; 0 while more attempts are in progress than there are slots."""
-        return 0 if self._closed else max(0, self._free)
-
-    def set_available(self, available: bool) -> None:
-        """Start attempts only while their runner is available."""
-        self._closed = not available
-        self._changed.set()
-
-    async def reserve(self, count: int) -> int:
-        """Reserve up to `count` slots, at least one; wait while none is free."""
-        while self.free == 0:
-            self._changed.clear()
-            await self._changed.wait()
-        return self.take(count)
-
-    def take(self, count: int) -> int:
-        """Reserve up to `count` of the free slots."""
-        reserved = min(count, self.free)
-        self._free -= reserved
-        return reserved
-
-    def release(self, count: int) -> None:
-        """Return slots."""
-        self._free += count
-        self._changed.set()
-
     def add(self, attempt: Attempt) -> None:
-        """Add an attempt whose slot has been reserved."""
+        """Add an attempt that has its slot."""
         attempt.slots = self
         self._by_key[attempt.key] = attempt
 
@@ -175,26 +148,28 @@ class Attempts:
         if self._by_key.get(attempt.key) is attempt:
             del self._by_key[attempt.key]
         if attempt.lent:
-            self.take_back(attempt)
-        self.release(1)
+            self._lent -= 1
+        else:
+            self.admission.release(attempt.slot)
+        self._removed.set()
 
     def lend(self, attempt: Attempt) -> bool:
         """Lend the slot of a waiting attempt to others; return False when too many are lent."""
-        if attempt.lent or self._lent >= LENT_PER_SLOT * self.slots:
+        if attempt.lent or self._lent >= LENT_PER_SLOT * self.admission.slots:
             return False
         attempt.lent = True
         self._lent += 1
-        self.release(1)
+        self.admission.release(attempt.slot)
         return True
 
     def take_back(self, attempt: Attempt) -> None:
-        """Count an attempt again that continues or ends."""
+        """Count an attempt again that continues."""
         attempt.lent = False
         self._lent -= 1
-        self._free -= 1
+        self.admission.take_back(attempt.slot)
 
     async def wait_empty(self) -> None:
         """Return when no attempt is in progress."""
         while self._by_key:
-            self._changed.clear()
-            await self._changed.wait()
+            self._removed.clear()
+            await self._removed.wait()

@@ -1,9 +1,10 @@
 """Claim the runs of received messages from one shard, and start their attempts.
 
-Each statement claims the runs that gathered during the previous one, up to `claim_batch`. A message is acked when its
-claim is committed or lost, never before. While the shard cannot be reached, its messages wait `message_hold` and then
-go back to the broker, so that they do not block the prefetch window for other shards. Messages whose partition has
-moved go to the claimer of the new shard (`run_store`). Announced runs join the messages at their time (`preparer`).
+Each statement claims the admitted runs that gathered during the previous one, up to `claim_batch`; the others wait in
+`lines`. A message is acked when its claim is committed or lost, or when it is stored in the overflow. While the shard
+cannot be reached, its messages wait `message_hold` and then go back to the broker, so that they do not block the
+prefetch window for other shards. Messages whose partition has moved go to the claimer of the new shard (`run_store`).
+Announced runs join the messages at their time (`preparer`).
 
 Limits: the prefetch count bounds the messages waiting here, the slots bound the attempts.
 """
@@ -14,24 +15,27 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Coroutine, Sequence
-from contextlib import suppress
 from datetime import timedelta
+from itertools import islice
+from math import inf
 from typing import Any
 
 from tocsin import clock
 from tocsin.config.queues import own_kind, parse_queue
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
-from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
+from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW, admission_target
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.attempts.reservations import Scope
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
 from tocsin_tasks.execution import metrics
+from tocsin_tasks.execution.admission import UNKNOWN_TARGET
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.dispatcher import Dispatcher
+from tocsin_tasks.execution.lines import Lines
 from tocsin_tasks.execution.outcome import within_total
 from tocsin_tasks.execution.preparer import Capacity, Preparer
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
@@ -43,6 +47,7 @@ logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims
 BACKLOG = 100  # messages
 STARTS_PER_ITERATION = 32  # of the event loop
+_UNREAD = ("", UNKNOWN_TARGET)
 
 
 class Claimer:
@@ -56,7 +61,11 @@ class Claimer:
         self._attempts, self._counters = group.attempts, self._observer.counters
         self._lease_seconds = group.settings.run_lease
         self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
-        self._waiting: deque[Delivery] = deque()
+        self._admission = group.attempts.admission
+        self._waiting: deque[Delivery] = deque()  # not yet offered to the admission
+        self._lines = Lines(self._admission, store, self._acks, group.queues)
+        self._lines_size = 0  # as of the last round
+        self._is_cordoned = False
         self._in_claim = 0
         self._unstarted: deque[Attempt] = deque()
         self._arrived = asyncio.Event()
@@ -66,7 +75,9 @@ class Claimer:
             queues={parse_queue(queue) for queue in group.worker.queues if not own_kind(queue)},
             teams_with_quota=group.settings.policy.teams_with_run_quota,
         )
-        self.preparer = Preparer(capacity, dispatcher, store, scope=scope, on_due=self._arrived.set)
+        self.preparer = Preparer(
+            capacity, dispatcher, store, self._admission, scope=scope, on_due=self._arrived.set
+        )
 
     def add(self, delivery: Delivery) -> None:
         """Add a message for this shard."""
@@ -81,36 +92,87 @@ class Claimer:
         """Return the loops that prepare, claim and start attempts."""
         return [self.claim_forever(), self.preparer.prepare_forever(), self.preparer.release_forever()]
 
+    def overflow_notified(self, queue: str) -> None:
+        """Handle a notification that a worker has stored messages of this queue."""
+        if queue in self._group.queues:
+            self._lines.search_soon()
+            self._arrived.set()
+
+    def cordon(self, is_cordoned: bool) -> None:
+        """Stop or resume claiming."""
+        self._is_cordoned = is_cordoned
+        self.preparer.cordon(is_cordoned)
+        self._arrived.set()
+
     async def claim_forever(self) -> None:
         """Claim and start attempts until cancelled; then `settle_claim` and `give_back` handle the rest."""
         while True:
-            await self._arrived.wait()
             self._arrived.clear()
-            while self._waiting or self.preparer.due:
+            if self._is_cordoned:
+                self.give_back()
+                await self._arrived.wait()
+                continue
+            try:
+                await self._lines.maintain()
+                self._lines_size = self._lines.size
                 self._add_prepared()
-                if not self._waiting:
-                    break
-                first, is_full = self._waiting[0], len(self._waiting) >= self._batch
-                await self._throttle.wait(full=is_full, awaited=first.notified, oldest=first.arrived)
-                if await self._store.refresh_if_moving(d.key.partition for d in self._waiting):
-                    self._reroute()
-                    self.give_back(older_than=self._hold)
-                if not self._waiting:
-                    break
-                reserved = await self._attempts.reserve(min(len(self._waiting), self._batch))
-                batch = self._take(reserved)
-                self._throttle.batch_size = len(batch)
-                self._attempts.release(reserved - len(batch))
-                if not batch:
-                    await self._wait_for_move()
-                    continue
-                # Shielded: a committed claim must start its attempt even if this loop is cancelled.
-                self._claiming = asyncio.create_task(self._claim(batch))
-                self._in_claim = len(batch)
-                try:
-                    await asyncio.shield(self._claiming)
-                finally:
-                    self._in_claim = 0
+                if self._waiting or self._lines.has_admissible():
+                    await self._claim_batch()
+                else:
+                    await self._wait(self._lines.due_at() - clock.monotonic())
+            except Exception as error:
+                await self._not_claimed((), error)
+
+    async def _wait(self, seconds: float) -> None:
+        """Wait for a message, for room for a line, or for this time."""
+        if self._lines:
+            self._admission.watch(self._arrived)
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(seconds, self._arrived.set) if seconds < inf else None
+        try:
+            await self._arrived.wait()
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    async def _claim_batch(self) -> None:
+        first = self._waiting[0] if self._waiting else None
+        await self._throttle.wait(
+            full=len(self._waiting) + self._lines.size >= self._batch,
+            awaited=first is not None and first.notified,
+            oldest=first.arrived if first else None,
+        )
+        if await self._store.refresh_if_moving(d.key.partition for d in self._waiting):
+            self._reroute()
+            self.give_back(older_than=self._hold)
+        taken = await self._lines.take_stored(self._batch) if self._lines else []
+        offered = list(
+            islice((d for d in self._waiting if not self._store.is_moving(d.key.partition)), self._batch)
+        )
+        await self._read_targets([*taken, *offered])
+        batch = self._admit(offered)
+        self._throttle.batch_size = len(batch)
+        if batch:
+            # Shielded: a committed claim must start its attempt even if this loop is cancelled.
+            self._claiming = asyncio.create_task(self._claim(batch))
+            self._in_claim = len(batch)
+            try:
+                await asyncio.shield(self._claiming)
+            finally:
+                self._in_claim = 0
+        elif self._waiting and not offered:  # all messages belong to partitions that are being moved
+            self._arrived.clear()
+            await self._wait(REFRESH_SECONDS)
+
+    async def _read_targets(self, deliveries: Sequence[Delivery]) -> None:
+        """Read the missing targets, unless these runs are certain to be admitted."""
+        if not (unread := [delivery for delivery in deliveries if delivery.target in _UNREAD]):
+            return
+        count, queues = len(deliveries) + self._lines.size, {delivery.queue for delivery in deliveries}
+        is_certain = self._admission.fits(count, queues)
+        targets = {} if is_certain else await self._store.targets([delivery.key for delivery in unread])
+        for delivery in unread:
+            delivery.target = targets.get(delivery.key, UNKNOWN_TARGET)
 
     def _add_prepared(self) -> None:
         """Let one batch of prepared runs wait with the messages, so that a burst does not hold those up."""
@@ -120,13 +182,6 @@ class Claimer:
             for delivery in self.preparer.take(room):
                 delivery.arrived = now
                 self._waiting.append(delivery)
-
-    async def _wait_for_move(self) -> None:
-        """Wait briefly when all messages belong to partitions that are being moved."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(REFRESH_SECONDS):
-                await self._arrived.wait()
-        self._arrived.clear()
 
     def _reroute(self) -> None:
         """Pass messages to the claimers of the shards that have their partitions now."""
@@ -140,45 +195,48 @@ class Claimer:
         if self._claiming is not None:
             await asyncio.wait({self._claiming}, timeout=seconds)
 
-    @property
-    def waited(self) -> float:
-        """Return how many seconds the oldest message has waited here; 0 when there is none."""
-        return clock.monotonic() - self._waiting[0].arrived if self._waiting else 0.0
-
     def has_backlog(self) -> bool:
         """Return whether so many runs wait that their starts are more urgent than results."""
-        return len(self._waiting) + self.preparer.due + self._in_claim + len(self._unstarted) >= BACKLOG
+        waiting = len(self._waiting) + self._lines_size + self.preparer.due
+        return waiting + self._in_claim + len(self._unstarted) >= BACKLOG
 
     def give_back(self, older_than: float = 0.0) -> None:
         """Return messages that have waited for `older_than` seconds to the broker."""
         limit = clock.monotonic() - older_than
-        before = len(self._waiting)
+        returned = list(self._lines.remove(limit))
         while self._waiting and self._waiting[0].arrived <= limit:
-            self._acks.settle(self._waiting.popleft().message, Verdict.REQUEUE)
-            self._counters.requeued += 1
-        if len(self._waiting) < before:
-            logger.info(
-                "messages_returned messages=%d formerly=messages_given_back", before - len(self._waiting)
-            )
+            returned.append(self._waiting.popleft())
+        for delivery in returned:
+            self._acks.settle(delivery.message, Verdict.REQUEUE)
+        self._counters.requeued += len(returned)
+        if returned:
+            logger.info("messages_returned messages=%d formerly=messages_given_back", len(returned))
 
-    def _take(self, count: int) -> dict[RunKey, Delivery]:
-        """Return the next messages, one per run.
+    def _admit(self, offered: Sequence[Delivery]) -> dict[RunKey, Delivery]:
+        """Return the next admitted messages, one per run: first those that have waited, then the offered ones.
 
-        Further messages of a run, those of too many days, and those whose partition is being moved wait for the next
-        round.
+        Further messages of a run, and those of too many days, wait for the next round.
         """
+        admitted = self._lines.admit_waiting(self._batch) if self._lines else []
+        offered = offered[: self._batch - len(admitted)]
+        admitted += [delivery for delivery in offered if self._lines.admit(delivery)]
+        if offered:
+            decided = set(offered)
+            self._waiting = deque(delivery for delivery in self._waiting if delivery not in decided)
         batch: dict[RunKey, Delivery] = {}
-        postponed: list[Delivery] = []
-        while self._waiting and len(batch) < count:
-            delivery = self._waiting.popleft()
-            if delivery.key in batch or self._store.is_moving(delivery.key.partition):
-                postponed.append(delivery)
-            else:
-                batch[delivery.key] = delivery
+        postponed = [
+            delivery for delivery in admitted if batch.setdefault(delivery.key, delivery) is not delivery
+        ]
         for group in groups(list(batch), lambda key: key)[1:]:
             postponed += [batch.pop(key) for key in group]
-        self._waiting.extendleft(reversed(postponed))
+        self._take_back(postponed)
         return batch
+
+    def _take_back(self, deliveries: Sequence[Delivery]) -> None:
+        """Free the slots of admitted messages, and let the messages wait again."""
+        for delivery in deliveries:
+            self._admission.release(delivery.slot)
+        self._waiting.extendleft(reversed(deliveries))
 
     async def _claim(self, batch: dict[RunKey, Delivery]) -> None:
         deliveries = list(batch.values())
@@ -195,8 +253,9 @@ class Claimer:
         self._counters.not_claimed += len(deliveries) - len(claimed_runs) - len(moved)
         for delivery in deliveries:
             if delivery not in moved:
-                self._acks.settle(delivery.message, Verdict.ACK)
-        self._attempts.release(len(deliveries) - len(claimed_runs))
+                self._lines.acknowledge(delivery)
+                if delivery.key not in claimed_runs:
+                    self._admission.release(delivery.slot)
         is_starting = bool(self._unstarted)
         self._unstarted += [self._add_attempt(run, sent, batch[key]) for key, run in claimed_runs.items()]
         if not is_starting:
@@ -238,12 +297,15 @@ class Claimer:
         """
         claimed = within_total(claimed)
         lease = lease_seconds(claimed, self._lease_seconds)
+        if delivery.target in _UNREAD:
+            self._admission.set_target(delivery.slot, admission_target(claimed.task, claimed.job_name))
         attempt = Attempt(
             claimed=claimed,
             deadline=sent + claimed.timeout,
             claimed_at=sent,
             lease=lease,
             lease_end=sent + lease,
+            slot=delivery.slot,
             secret=delivery.secret,
             preparation=delivery.preparation,
         )
@@ -269,22 +331,19 @@ class Claimer:
         self._group.finish(attempt)
 
     async def _not_claimed(self, deliveries: Sequence[Delivery], error: Exception) -> None:
-        self._attempts.release(len(deliveries))
         if isinstance(error, PartitionMovedError):
             await self._put_back(deliveries)
             return
         self._counters.store_errors += 1
         if not isinstance(error, ShardUnavailableError):
             logger.error("claim_failed shard=%s", self._store.shard.name, exc_info=error)
-        self._waiting.extendleft(reversed(deliveries))
+        self._take_back(deliveries)
         self._reroute()  # its partitions may have moved
-        self._arrived.set()
         self.give_back(older_than=self._hold)
         await self._store.pause()
 
     async def _put_back(self, deliveries: Sequence[Delivery]) -> None:
         """Try again in the new shards of the partitions, after the old one has refused the claim."""
-        self._waiting.extendleft(reversed(deliveries))
-        self._arrived.set()
+        self._take_back(deliveries)
         await self._store.refresh_locations()
         self._reroute()

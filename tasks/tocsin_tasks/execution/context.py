@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from tocsin.config.queues import own_kind
 from tocsin.config.settings import Settings
 from tocsin.store.shards import Shard, ShardMap
 from tocsin_tasks.execution.attempts import Attempt, Attempts
@@ -30,6 +31,10 @@ class WorkerContext:
     poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
     open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
 
+    def queues_of(self, kind: str) -> frozenset[str]:
+        """Return the queues of a group of slots; the empty kind has all that are not separate."""
+        return frozenset(queue for queue in self.queues if own_kind(queue) == kind)
+
 
 class GroupContext(Protocol):
     """Slot group as the loops of its shards see it."""
@@ -37,6 +42,7 @@ class GroupContext(Protocol):
     worker: WorkerContext
     settings: Settings
     kind: str
+    queues: frozenset[str]
     attempts: Attempts
     available_since: float
 

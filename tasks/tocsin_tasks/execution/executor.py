@@ -177,7 +177,8 @@ class Executor:
 
     def slots(self) -> dict[str, tuple[int, int]]:
         """Return free and total slots by kind; any thread."""
-        return {kind: (group.attempts.free, group.attempts.slots) for kind, group in self._groups.items()}
+        admissions = {kind: group.attempts.admission for kind, group in self._groups.items()}
+        return {kind: (admission.free, admission.slots) for kind, admission in admissions.items()}
 
     def hosts_down(self) -> list[str]:
         """Return the hosts that do not respond to this worker; any thread."""
@@ -290,9 +291,10 @@ class Executor:
             self.worker_id,
             tiers=[tier.value for tier in self._tiers],
             queues=() if self._acks.refusal else self._queues,
-            slots=sum(group.attempts.slots for group in self._groups.values()),
+            slots=sum(group.attempts.admission.slots for group in self._groups.values()),
             running=self._running(),
             down=self.hosts_down(),
+            slot_holders=[holder for group in self._groups.values() for holder in group.slot_holders()],
             teams=self._settings.served_teams.column,
             lease=lease,
         )

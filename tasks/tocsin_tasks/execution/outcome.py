@@ -84,6 +84,7 @@ class Resume(Struct, frozen=True, kw_only=True):
     error: str
     delay: timedelta = _NO_DELAY
     begun: bool = True  # False: this worker could not start it
+    has_started: bool = True  # False: the run loses the start time that this claim has set
     suspension: Suspension | None = None
     release: str | None = None  # whose workers can start it
     traceback: Any = None
@@ -186,6 +187,7 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
                 reason=Reason.RESUMED,
                 error=outcome.error,
                 delay=outcome.delay,
+                has_started=outcome.has_started,
                 suspension=outcome.suspension,
                 release=outcome.release,
                 traceback=outcome.traceback,

@@ -22,10 +22,13 @@ import psycopg
 from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
+from tocsin.model.tasks.task_kinds import admission_target
 from tocsin.security.callback_token import lease_token, new_secrets
+from tocsin.store.attempts.overflow import Line
 from tocsin.store.attempts.records import Lease
 from tocsin.store.attempts.reservations import Reservation, Scope
 from tocsin.store.shards.partition_locations import PartitionMovedError
+from tocsin_tasks.execution.admission import Admission
 from tocsin_tasks.execution.attempts import Preparation
 from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.pg_listener import Notification
@@ -70,11 +73,12 @@ class Preparer:
         capacity: Capacity,
         dispatcher: Dispatcher,
         store: RunStore,
+        admission: Admission,
         *,
         scope: Scope,
         on_due: Callable[[], None],
     ) -> None:
-        self._scope = scope
+        self._scope, self._admission = scope, admission
         self._capacity, self._dispatcher, self._store, self._on_due = capacity, dispatcher, store, on_due
         self._announcements: deque[Delivery] = deque(maxlen=MAX_ANNOUNCEMENTS)
         self._coming: dict[float, list[Delivery]] = {}  # by instant
@@ -101,10 +105,10 @@ class Preparer:
         taken: list[Delivery] = []
         now = clock.monotonic()
         while self._due and len(taken) < limit:
-            expires_at, _, run = heapq.heappop(self._due)
+            *_, run = heapq.heappop(self._due)
             assert run.reservation is not None
             self._capacity.free_bytes += _size(run.reservation)
-            if now < expires_at + _EXPIRED_SECONDS:
+            if now < run.preparation.expires_at:
                 taken.append(run)
         return taken
 
@@ -146,11 +150,14 @@ class Preparer:
         )
         runs = []
         for reservation in reservations:
-            key = reservation.claimed.lease.key
+            claimed = reservation.claimed
+            key = claimed.lease.key
             run = Delivery(
                 message=Notification.of(batch[key].queue),
                 key=key,
                 attempt=1,
+                kind=next(iter(claimed.task), ""),
+                target=admission_target(claimed.task, claimed.job_name),
                 secret=secrets[key],
                 reservation=reservation,
                 preparation=Preparation(),
@@ -175,7 +182,7 @@ class Preparer:
 
     async def _release(self, instant: float, due_at: float) -> None:
         """Warm up until the monotonic time of an instant, and then make its runs due."""
-        runs = self._coming.get(instant, ())
+        runs = self._first_admitted(self._coming.get(instant, []))
         prepared = [(run.reservation.claimed, run.preparation) for run in runs if run.reservation]
         warming_up = asyncio.create_task(self._dispatcher.warm_up(prepared))
         try:
@@ -187,8 +194,20 @@ class Preparer:
             assert run.reservation is not None
             run.preparation.due_at = now
             expires_at = now + run.reservation.expires_at.timestamp() - instant
+            run.preparation.expires_at = expires_at + _EXPIRED_SECONDS
             heapq.heappush(self._due, (expires_at, next(self._order), run))
         self._on_due()
+
+    def _first_admitted(self, runs: list[Delivery]) -> list[Delivery]:
+        """Return the runs that would begin immediately, if their time were now."""
+        admitted, slots = [], []
+        for run in runs[: self._admission.free]:
+            if slot := self._admission.admit(Line(run.queue, run.kind, run.target)):
+                admitted.append(run)
+                slots.append(slot)
+        for slot in slots:
+            self._admission.release(slot)
+        return admitted
 
     async def _seconds_until(self, instant: float) -> float:
         try:

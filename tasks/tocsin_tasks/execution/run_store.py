@@ -10,7 +10,7 @@ dropped or counted as lost meanwhile.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import TypeVar
 
@@ -20,8 +20,9 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import leases, reservations
+from tocsin.store.attempts import leases, overflow, reservations
 from tocsin.store.attempts import results as attempt_results
+from tocsin.store.attempts.overflow import Line, Message
 from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.attempts.reservations import Reservation, Scope
 from tocsin.store.shards import Shard, ShardMap, partition_locations
@@ -70,6 +71,26 @@ class RunStore:
             return claimed, await _moved(conn, requested, claimed)
 
         return await self._run(statement)
+
+    async def targets(self, keys: Sequence[RunKey]) -> dict[RunKey, str]:
+        """Return the targets of these runs."""
+        return await self._run(lambda conn: overflow.targets(conn, keys))
+
+    async def add_overflow(self, messages: Sequence[Message]) -> None:
+        """Store messages whose runs must wait."""
+        await self._run(lambda conn: overflow.add(conn, messages))
+
+    async def overflow_lines(self, queues: Collection[str]) -> list[Line]:
+        """Return the lines of these queues that have stored messages."""
+        return await self._run(lambda conn: overflow.lines(conn, queues))
+
+    async def take_overflow(self, counts: Mapping[Line, int]) -> list[Message]:
+        """Take up to this many stored messages of each line."""
+        return await self._run(lambda conn: overflow.take(conn, counts))
+
+    async def delete_overflow(self, keys: Sequence[RunKey]) -> None:
+        """Delete taken messages."""
+        await self._run(lambda conn: overflow.delete(conn, keys))
 
     async def reserve(
         self, requested: Sequence[Lease], delays: Sequence[float], scope: Scope

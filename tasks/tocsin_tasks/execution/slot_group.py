@@ -7,15 +7,16 @@ containers take no slots from calls, and an unavailable engine only stops contai
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 from tocsin import clock
-from tocsin.config.queues import own_kind
 from tocsin.ids import parse_run_id
 from tocsin.model.tasks.task_kinds import WORKFLOW
+from tocsin.store.cluster.workers import MAX_SLOT_HOLDERS, SlotHolder
 from tocsin.store.shards import Shard
-from tocsin.store.shards.wakeups import START_CHANNEL
+from tocsin.store.shards.wakeups import OVERFLOW_CHANNEL, START_CHANNEL
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.claimer import Claimer
 from tocsin_tasks.execution.context import WorkerContext
@@ -23,7 +24,6 @@ from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.finisher import Finisher
 from tocsin_tasks.execution.heartbeat import Heartbeat
 from tocsin_tasks.execution.pg_listener import CANCEL_CHANNEL, Notification, StartShare
-from tocsin_tasks.execution.prefetch import Prefetch
 from tocsin_tasks.execution.preparer import Capacity
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.messages.strategy import Delivery
@@ -59,13 +59,10 @@ class SlotGroup:
         self.capacity = Capacity()
         self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool
         self.kind = kind
-        self._queues = frozenset(queue for queue in worker.queues if own_kind(queue) == kind)
+        self.queues = worker.queues_of(kind)
+        self._is_cordoned = False
         self._paths = {shard.name: ShardPath(self, shard) for shard in self.settings.shards.shards}
         self.paths = list(self._paths.values())
-        claimers = [path.claimer for path in self.paths]
-        self.prefetch = Prefetch(
-            claimers, attempts, worker.acks, self._queues, hold=self.settings.message_hold
-        )
 
     def path_of(self, partition: int) -> ShardPath:
         """Return the path of the shard that has this partition."""
@@ -77,14 +74,12 @@ class SlotGroup:
 
     def finish(self, attempt: Attempt) -> None:
         """Pass an attempt that has ended to the finisher of the shard that has its run now."""
+        self.attempts.admission.set_target(attempt.slot, "")
         self.path_of(attempt.key.partition).finisher.add(attempt)
 
     def claim_loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops that start attempts; a drain ends them first."""
-        return [
-            *(loop for path in self.paths for loop in path.claimer.loops()),
-            self.prefetch.watch_forever(),
-        ]
+        return [loop for path in self.paths for loop in path.claimer.loops()]
 
     def support_loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops that attempts in progress need."""
@@ -96,30 +91,43 @@ class SlotGroup:
     def handlers(self, shard: Shard) -> dict[str, Callable[[str], None]]:
         """Return the channels of a shard to listen on, with their handlers."""
         path = self._paths[shard.name]
-        handlers: dict[str, Callable[[str], None]] = {CANCEL_CHANNEL: path.heartbeat.cancel_notified}
-        if self.kind == WORKFLOW and self._queues:
+        handlers: dict[str, Callable[[str], None]] = {
+            CANCEL_CHANNEL: path.heartbeat.cancel_notified,
+            OVERFLOW_CHANNEL: path.claimer.overflow_notified,
+        }
+        if self.kind == WORKFLOW and self.queues:
             handlers[START_CHANNEL] = self._start_notified
         return handlers
 
     def _start_notified(self, text: str) -> None:
         """Claim new runs before their messages arrive, if this worker serves their queue and has free slots."""
         queue, *runs = text.split(" ")
-        free = 0 if self.prefetch.cordoned else self.attempts.free
-        if queue in self._queues and free and self.starts.accept():
+        free = 0 if self._is_cordoned else self.attempts.admission.room(queue, self.kind)
+        if queue in self.queues and free and self.starts.accept():
             for key in filter(None, map(parse_run_id, runs[:free])):
-                self.claim(Delivery(message=Notification(queue), key=key, attempt=1, notified=True))
+                message = Notification(queue)
+                self.claim(Delivery(message=message, key=key, attempt=1, kind=self.kind, notified=True))
 
     def adopt(self, attempt: Attempt, work: asyncio.Task[None]) -> None:
-        """Add an attempt that has begun without a message; its slot is reserved. Its end is stored as usual."""
+        """Add an attempt that has begun without a message; it has its slot. Its end is stored as usual."""
         self.attempts.add(attempt)
         work.add_done_callback(lambda _: self.finish(attempt))
 
+    def slot_holders(self) -> list[SlotHolder]:
+        """Return the targets that have the most slots."""
+        counts = Counter((a.slot.target, a.claimed.namespace) for a in self.attempts.all() if a.slot.target)
+        return [
+            SlotHolder(target=target, team=team, kind=self.kind, slots=slots)
+            for (target, team), slots in counts.most_common(MAX_SLOT_HOLDERS)
+        ]
+
     def cordon(self, cordoned: bool) -> None:
         """Stop or resume accepting new runs."""
-        self.prefetch.cordoned = cordoned
-        self.prefetch.update_consumers()
+        self._is_cordoned = cordoned
+        # First, so that the returned messages go to other workers.
+        self.worker.acks.set_consuming(self.queues, consume=not cordoned)
         for path in self.paths:
-            path.claimer.preparer.cordon(cordoned)
+            path.claimer.cordon(cordoned)
 
     async def close(self) -> None:
         """Close the connections."""

@@ -9,20 +9,15 @@ later has probably started the work, so the retry policy decides. A request that
 instead: it only takes a connection that was in use within RECENT_SECONDS.
 
 Limits: `idle_limit` idle connections in total, of which the one that has been idle for the longest time is closed
-first; each is dropped after KEEPALIVE_SECONDS, or one second before the end of a shorter time from the server's
-`Keep-Alive` header. The number of connections in use is the number of calls, which the caller limits.
-
-Weakness: an idle connection is closed when it is found expired or exceeds the limit, not by a timer.
-
-`reserve` raises the file descriptor limit: each running HTTP call uses a socket, each idle connection another one.
+first. A timer closes each after KEEPALIVE_SECONDS, or one second before the end of a shorter time from the server's
+`Keep-Alive` header. A connection without any request occupies a whole process of servers such as gunicorn, so it is
+closed after UNUSED_SECONDS. The number of connections in use is the number of calls, which the caller limits.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
-import resource
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
@@ -34,11 +29,11 @@ from tocsin_tasks.http.handshake_queue import HandshakeQueue
 from tocsin_tasks.http.target import Origin
 
 KEEPALIVE_SECONDS = 4.0  # many servers close after 5
+UNUSED_SECONDS = 0.75
+CLOSE_INTERVAL = 0.25  # seconds
 RACE_SECONDS = 1.0
 RECENT_SECONDS = 0.5
 _TIMEOUT = re.compile(rb"(?:^|[,;\s])timeout\s*=\s*\"?(\d{1,9})", re.IGNORECASE)
-logger = logging.getLogger(__name__)
-SPARE = 256  # broker, databases, logs, resolver
 
 
 class ConnectionPool:
@@ -50,6 +45,7 @@ class ConnectionPool:
         self._by_origin: dict[Origin, list[Connection]] = {}
         self._handshakes = HandshakeQueue()
         self._warming_up: set[Origin] = set()
+        self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         """Return the number of idle connections."""
@@ -86,7 +82,7 @@ class ConnectionPool:
                 async with opening(origin):
                     connection = await self._network.connect(Connection, origin)
                 await connection.call(request, response, head_only=head_only)
-            self._put_back(origin, connection)
+            self._put_back(origin, connection, _idle_seconds(connection.keep_alive))
         finally:
             if is_encrypted:
                 self._handshakes.leave(origin)
@@ -105,7 +101,7 @@ class ConnectionPool:
 
     async def _open_idle(self, origin: Origin) -> None:
         with suppress(TargetRefusedError, ResponseError, OSError):
-            self._put_back(origin, await self._network.connect(Connection, origin))
+            self._put_back(origin, await self._network.connect(Connection, origin), UNUSED_SECONDS)
 
     def close(self) -> None:
         """Close all idle connections."""
@@ -122,15 +118,24 @@ class ConnectionPool:
             self._forget(connection)
         return None
 
-    def _put_back(self, origin: Origin, connection: Connection) -> None:
+    def _put_back(self, origin: Origin, connection: Connection, seconds: float) -> None:
         if connection.closed:
             return
         connection.idle_since = clock.monotonic()
-        connection.idle_until = connection.idle_since + _idle_seconds(connection.keep_alive)
+        connection.idle_until = connection.idle_since + seconds
         self._idle[connection] = origin
         self._by_origin.setdefault(origin, []).append(connection)
         if len(self._idle) > self._idle_limit:
             self._forget(next(iter(self._idle)))
+        if self._timer is None:
+            self._close_expired()
+
+    def _close_expired(self) -> None:
+        now = clock.monotonic()
+        for connection in [connection for connection in self._idle if connection.idle_until <= now]:
+            self._forget(connection)
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(CLOSE_INTERVAL, self._close_expired) if self._idle else None
 
     def _remove(self, connection: Connection) -> None:
         origin = self._idle.pop(connection)
@@ -149,21 +154,3 @@ def _idle_seconds(keep_alive: bytes | None) -> float:
     """Return how long to keep a connection after a response with this Keep-Alive header."""
     timeout = _TIMEOUT.search(keep_alive) if keep_alive else None
     return KEEPALIVE_SECONDS if timeout is None else min(KEEPALIVE_SECONDS, int(timeout[1]) - 1.0)
-
-
-def reserve(slots: int) -> None:
-    """Raise the soft limit of this process to the need of `slots`; log a warning if the hard limit is lower."""
-    needed = slots + SPARE
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= needed:
-        return
-    new_limit = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (new_limit, hard))
-    if new_limit < needed:
-        logger.warning(
-            "file_descriptors_short slots=%d needed=%d allowed=%d: raise the limit (ulimit -Hn),"
-            " or lower TOCSIN_WORKER_SLOTS",
-            slots,
-            needed,
-            hard,
-        )

@@ -1,27 +1,24 @@
-"""Limits for each origin: a circuit breaker, and the number of concurrent calls.
+"""Circuit breaker for each origin: a host that accepts no connections costs few attempts and few slots.
 
-With the breaker an origin that does not answer takes no slots from the others.
-
-The breaker counts connections that are being opened, since a host that answers, however slowly or badly, accepts
-connections.
+The breaker counts connections that are being opened, since a host that responds, however slowly or badly, accepts
+connections. It reports a limit of runs to the admission, so runs wait for the host before their attempts begin.
 
 - closed: connections open concurrently up to the allowance, which starts at FIRST and doubles with each success.
-- open: TRIPS connections in a row have failed. No call is made during a pause, which grows.
-- half open: after the pause one call is made. Success closes the breaker, failure opens it for longer.
+- open: TRIPS connections in a row have failed. No call is made during a pause.
+- half open: after the pause one call is made. Success closes the breaker, failure begins the next pause.
+- down: the last of the PAUSES has not helped. All runs make their calls, and fail by their retry policy.
 
-Calls that may not connect wait without a slot (`Attempt.without_slot`) for up to WAIT_SECONDS, and then fail as if
-they had tried. A run against a dead host therefore still uses its attempts and its backoff, but takes no slot.
+A run that was already admitted waits up to WAIT_SECONDS for its turn, and is then returned without an attempt.
 
-Weakness: each worker learns the state of a host for itself. A host that accepts connections and never answers is not
-dead for this breaker; `TOCSIN_HTTP_PER_HOST` limits the slots that it takes.
+Weakness: each worker learns the state of a host for itself.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Hashable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from tocsin import clock
@@ -29,58 +26,62 @@ from tocsin_tasks.http.target import Origin
 
 FIRST = 32  # connections opened concurrently to an unknown origin
 TRIPS = 5
-GRACE_SECONDS = 0.1  # a busy host accepts some connections within this time
-WAIT_SECONDS = 10.0
-PAUSES = (1.0, 2.0, 5.0, 10.0, 30.0)  # seconds
+WAIT_SECONDS = 1.0
+PAUSES = (1.0, 2.0, 2.0, 5.0)  # seconds
 MAX_IDLE_ORIGINS = 4096  # origins kept without calls in progress
-_UNLIMITED = nullcontext()
+OnLimit = Callable[[str, int | None], None]  # see `Admission.set_limit`
 
 
-class NotAnsweringError(ConnectionError):
-    """Error: the call was not made, because other connections to the origin have failed."""
+class HostUnavailableError(Exception):
+    """Error: the call was not made, because other connections to the origin hang or have failed."""
 
 
 @dataclass(slots=True)
 class _Host:
+    targets: set[str] = field(default_factory=set)  # its names in the admission
     opening: int = 0
     allowance: int = FIRST
     failures: int = 0  # in a row
-    silent: bool = False  # a call has waited for longer than GRACE_SECONDS, and no connection succeeded since
-    rests: int = 0  # since the last success
-    rest_until: float = 0.0  # on the monotonic clock
+    pauses: int = 0  # since the last success
+    pause: asyncio.TimerHandle | None = None
+    is_silent: bool = False  # a call has waited in vain, and no connection has succeeded since
     waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
+
+    @property
+    def limit(self) -> int | None:
+        """Number of runs that may be in progress; None for any."""
+        if 0 < self.pauses <= len(PAUSES):
+            return 0 if self.pause else 1
+        return FIRST if self.is_silent and self.opening else None
 
     @property
     def free(self) -> int:
         """Number of connections that may be opened now."""
-        if self.failures < TRIPS:
-            return self.allowance - self.opening
-        return 1 if self.opening == 0 and clock.monotonic() >= self.rest_until else 0
+        return (self.allowance if self.limit is None else self.limit) - self.opening
 
 
 class HostBreaker:
     """Circuit breakers used on one event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_limit: OnLimit) -> None:
         self._hosts: dict[Origin, _Host] = {}
+        self._on_limit = on_limit
 
     def down(self) -> list[str]:
-        """Return the hosts whose breaker is not closed, as `host:port`."""
-        hosts = {f"{o.host}:{o.port}" for o, host in self._hosts.items() if host.failures >= TRIPS}
-        return sorted(hosts)
+        """Return the hosts whose breaker is not closed, as `host:port`; any thread."""
+        return sorted(
+            {f"{o.host}:{o.port}" for o, host in list(self._hosts.items()) if host.failures >= TRIPS}
+        )
 
     @asynccontextmanager
-    async def opening(
-        self, origin: Origin, waiting: Callable[[], AbstractContextManager[None]] = nullcontext
-    ) -> AsyncIterator[None]:
-        """Allow the caller to open a connection; `waiting` is entered while it waits. Raises NotAnsweringError."""
-        host = self._hosts.get(origin)
-        if host is None:
-            host = self._hosts[origin] = _Host()
+    async def opening(self, origin: Origin, target: str, deadline: float) -> AsyncIterator[None]:
+        """Allow the caller to open a connection well before its deadline. Raises HostUnavailableError."""
+        host = self._hosts.get(origin) or self._hosts.setdefault(origin, _Host())
+        host.targets.add(target)
         if host.free > 0 and not host.waiting:
             host.opening += 1
         else:
-            await self._wait(origin, host, waiting)
+            await self._wait(origin, host, min(WAIT_SECONDS, (deadline - clock.monotonic()) / 2))
         try:
             yield
         except BaseException:
@@ -88,29 +89,22 @@ class HostBreaker:
             raise
         self._ended(origin, host, failed=False)
 
-    async def _wait(
-        self, origin: Origin, host: _Host, waiting: Callable[[], AbstractContextManager[None]]
-    ) -> None:
+    async def _wait(self, origin: Origin, host: _Host, seconds: float) -> None:
         """Wait until this caller is counted among those that open a connection."""
         turn = asyncio.get_running_loop().create_future()
         host.waiting.append(turn)
         try:
-            if not host.silent:
-                await asyncio.wait({turn}, timeout=GRACE_SECONDS)
-            if not turn.done():
-                host.silent = True
-                with waiting():
-                    async with asyncio.timeout(WAIT_SECONDS):
-                        await turn
+            async with asyncio.timeout(seconds):
+                await turn
         except BaseException as error:
             if turn.done() and not turn.cancelled():  # admitted at the moment of the timeout or cancellation
                 host.opening -= 1
-                self._admit(origin, host)
             elif turn in host.waiting:
                 host.waiting.remove(turn)
+            host.is_silent |= isinstance(error, TimeoutError)
+            self._update(origin, host)
             if isinstance(error, TimeoutError):
-                state = f"{host.opening} other calls wait for a connection, {host.failures} failed in a row"
-                raise NotAnsweringError(f"the host does not respond: {state}") from None
+                raise HostUnavailableError from None
             raise
 
     def _ended(self, origin: Origin, host: _Host, *, failed: bool) -> None:
@@ -118,54 +112,31 @@ class HostBreaker:
         if failed:
             host.failures += 1
             host.allowance = FIRST
-            if host.failures >= TRIPS and clock.monotonic() >= host.rest_until:
-                pause = PAUSES[min(host.rests, len(PAUSES) - 1)]
-                host.rests, host.rest_until = host.rests + 1, clock.monotonic() + pause
-                asyncio.get_running_loop().call_later(pause + 0.001, self._admit, origin, host)
+            if host.failures >= TRIPS and host.pause is None:
+                if host.pauses < len(PAUSES):
+                    loop = asyncio.get_running_loop()
+                    host.pause = loop.call_later(PAUSES[host.pauses], self._end_pause, origin, host)
+                host.pauses += 1
         else:
-            host.failures = host.rests = 0
-            host.silent = False
+            if host.pause is not None:
+                host.pause.cancel()
+            host.failures, host.pauses, host.pause, host.is_silent = 0, 0, None, False
             host.allowance = min(2 * host.allowance, 1 << 20)
-        self._admit(origin, host)
+        self._update(origin, host)
 
-    def _admit(self, origin: Origin, host: _Host) -> None:
-        """Admit waiting callers up to the number of free connections."""
+    def _end_pause(self, origin: Origin, host: _Host) -> None:
+        host.pause = None
+        self._update(origin, host)
+
+    def _update(self, origin: Origin, host: _Host) -> None:
+        """Let waiting callers connect, report the limit, and forget an idle host."""
         while host.waiting and host.free > 0:
             turn = host.waiting.popleft()
             if not turn.done():
                 host.opening += 1
                 turn.set_result(None)
-        if (
-            not host.opening
-            and not host.waiting
-            and (not host.failures or len(self._hosts) > MAX_IDLE_ORIGINS)
-        ):
+        is_idle = not (host.opening or host.waiting or host.pause)
+        if is_forgotten := is_idle and (not host.failures or len(self._hosts) > MAX_IDLE_ORIGINS):
             self._hosts.pop(origin, None)
-
-
-class PerHostLimit:
-    """Limit of concurrent uses per key, first come first served; 0 means unlimited. Unused keys are dropped."""
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._semaphores: dict[Hashable, tuple[asyncio.Semaphore, int]] = {}  # with its users and waiters
-
-    def __len__(self) -> int:
-        """Return the number of keys in use."""
-        return len(self._semaphores)
-
-    def turn(self, key: Hashable) -> AbstractAsyncContextManager[None]:
-        """Wait for a free place, and release it at the end."""
-        return self._turn(key) if self._limit else _UNLIMITED
-
-    @asynccontextmanager
-    async def _turn(self, key: Hashable) -> AsyncIterator[None]:
-        semaphore, users = self._semaphores.get(key) or (asyncio.Semaphore(self._limit), 0)
-        self._semaphores[key] = (semaphore, users + 1)
-        try:
-            async with semaphore:
-                yield
-        finally:
-            semaphore, users = self._semaphores.pop(key)
-            if users > 1:
-                self._semaphores[key] = (semaphore, users - 1)
+        for target in host.targets:
+            self._on_limit(target, None if is_forgotten else host.limit)

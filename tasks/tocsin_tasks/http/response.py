@@ -26,7 +26,6 @@ class Response:
     retry_after: str | None = None
     location: str | None = None
     content_type: str | None = None
-    host_down: bool = False  # no request was made: the host's circuit breaker is open
 
     def reset(self, kept: Body) -> None:
         """Discard the response: the request is repeated."""

@@ -1,6 +1,6 @@
 """Runner of HTTP tasks: one shared client per process, one total deadline per attempt.
 
-The deadline (on the monotonic clock) limits everything together: waiting for the host's concurrency limit, resolving,
+The deadline (on the monotonic clock) limits everything together: resolving,
 connecting, sending, redirects, reading. A response is read to its end (`body`). The guard (`address_guard`) decides
 which addresses may be called, also after redirects.
 
@@ -16,8 +16,9 @@ import asyncio
 import os
 import ssl
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Any
 
@@ -32,6 +33,7 @@ from tocsin.model.target_url import split_site
 from tocsin.model.tasks.http_task import HttpTask
 from tocsin.model.tasks.polling import Polling
 from tocsin.model.tasks.task import Task
+from tocsin.model.tasks.task_kinds import admission_target
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.claimed_rows import CACHED_TASK
@@ -43,6 +45,7 @@ from tocsin_tasks.execution.outcome import (
     AwaitCallback,
     Failed,
     Outcome,
+    Resume,
     Succeeded,
     failed,
 )
@@ -53,31 +56,32 @@ from tocsin_tasks.http.client_tls import BadCertificateError
 from tocsin_tasks.http.connection import MalformedResponseError, ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.deadlines import Deadlines
-from tocsin_tasks.http.host_breaker import HostBreaker, PerHostLimit
+from tocsin_tasks.http.host_breaker import HostBreaker, HostUnavailableError, OnLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
 from tocsin_tasks.http.polling import classify_poll, start_polling
 from tocsin_tasks.http.proxy import ProxiedNetwork
 from tocsin_tasks.http.request import Requests, UnsendableError, post_request
 from tocsin_tasks.http.response import Response, parse_retry_after
-from tocsin_tasks.http.target import Hop, Target, next_hop, target_at
+from tocsin_tasks.http.target import Hop, Origin, Target, next_hop, target_at
 
 WARM_CONNECTIONS, WARM_PER_HOST = 128, 32  # most connections that are opened before a burst
 CALLS_PER_CONNECTION = 8
+RETURN_DELAY = timedelta(seconds=1)  # of a run whose host accepts no connections
 TOKEN_BYTES = 1_048_576  # limit for a response of a token endpoint
 
 
 class HttpRunner(Runner):
     """HTTP runner shared by all attempts of a process."""
 
-    def __init__(self, settings: Settings, resolver: Resolver = system_resolver) -> None:
+    def __init__(
+        self, settings: Settings, resolver: Resolver = system_resolver, on_limit: OnLimit = lambda *_: None
+    ) -> None:
         self._policy, self._output_limit = settings.policy, settings.output_limit
         self._response_limit = settings.response_limit
         self._refused_site = lru_cache(4096)(settings.egress.refused_url)
         self._network = _network_of(settings, resolver)
         self._connections = ConnectionPool(self._network, idle_limit=settings.worker_slots)
-        self._per_host = PerHostLimit(settings.http_per_host)
-        self._warm_per_host = min(settings.http_per_host or WARM_PER_HOST, WARM_PER_HOST)
-        self._breaker = HostBreaker()
+        self._breaker = HostBreaker(on_limit)
         self._deadlines = Deadlines()
         self._tokens = Tokens(self._post)
         self._keys = settings.signing_keys
@@ -117,7 +121,7 @@ class HttpRunner(Runner):
         calls = Counter(outgoing.first_origin for _, outgoing in works)
         openings, remaining = [], WARM_CONNECTIONS
         for origin, count in calls.most_common(WARM_CONNECTIONS):
-            connections = min(count // CALLS_PER_CONNECTION, self._warm_per_host, remaining)
+            connections = min(count // CALLS_PER_CONNECTION, WARM_PER_HOST, remaining)
             if origin is not None and connections:
                 openings.append(self._connections.warm_up(origin, connections))
                 remaining -= connections
@@ -140,7 +144,11 @@ class HttpRunner(Runner):
             # The rule for success is gone, and the default rule could take unfinished work for a success.
             message = "the job lost `completion: poll` while this run was polling, so the outcome is unknown"
             return failed(Reason.BAD_TASK, f"{message}; check the target before you retry the run")
-        failure = await self._exchange(attempt, task, outgoing, response)
+        try:
+            failure = await self._exchange(attempt, task, outgoing, response)
+        except HostUnavailableError:
+            message = f"{response.peer} accepts no connections"
+            return Resume(error=message, delay=RETURN_DELAY, begun=False, has_started=not claimed.is_first)
         if claimed.poll_url is not None:
             return classify_poll(attempt, task.poll or Polling(), response, failure)
         if failure is not None:
@@ -162,8 +170,6 @@ class HttpRunner(Runner):
         except TokenError as error:
             return failed(Reason.TOKEN, str(error))
         except TimeoutError:
-            if response.host_down:
-                return failed(Reason.CONNECTION, f"{response.peer}: the host does not respond")
             return _timed_out(attempt.claimed, response)
         except TargetRefusedError as error:
             return failed(Reason.TARGET_REFUSED, str(error))
@@ -227,19 +233,22 @@ class HttpRunner(Runner):
             origin, request = target.origin, outgoing.request(hop, target)
             if hop.trusted and outgoing.tls is not None:
                 origin = origin._replace(tls=outgoing.tls)
-            async with self._per_host.turn(origin):
-                attempt.has_effects = attempt.claimed.poll_url is None  # a poll only reads
-                await self._connections.call(
-                    origin,
-                    request,
-                    response,
-                    head_only=hop.method == "HEAD",
-                    is_repeatable=outgoing.is_repeatable,
-                    opening=partial(
-                        self._breaker.opening, waiting=partial(_wait_for_host, attempt, response)
-                    ),
-                )
+            # Only a run that has sent nothing can be returned.
+            opening = partial(self._opening, attempt) if not attempt.has_effects else lambda _: nullcontext()
+            attempt.has_effects = attempt.claimed.poll_url is None  # a poll only reads
+            await self._connections.call(
+                origin,
+                request,
+                response,
+                head_only=hop.method == "HEAD",
+                is_repeatable=outgoing.is_repeatable,
+                opening=opening,
+            )
             hop, redirects_left = response.next, redirects_left - 1
+
+    def _opening(self, attempt: Attempt, origin: Origin) -> AbstractAsyncContextManager[None]:
+        target = admission_target(attempt.claimed.task, attempt.claimed.job_name)
+        return self._breaker.opening(origin, target, attempt.call_deadline)
 
 
 def _network_of(settings: Settings, resolver: Resolver) -> GuardedNetwork:
@@ -253,15 +262,6 @@ def _is_repeatable(claimed: Claimed) -> bool:
     """Return whether the request is a poll, or the retry policy allows another call after a broken connection."""
     failure = Failure(reason=Reason.CONNECTION)
     return claimed.poll_url is not None or may_retry(claimed.policy, claimed.number, failure, claimed.elapsed)
-
-
-@contextmanager
-def _wait_for_host(attempt: Attempt, response: Response) -> Iterator[None]:
-    """Release the slot while the call waits for a host that does not respond."""
-    response.host_down = True
-    with attempt.without_slot():
-        yield
-    response.host_down = False
 
 
 def _following(

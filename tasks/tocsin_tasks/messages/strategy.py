@@ -54,6 +54,8 @@ class Delivery:
     key: RunKey
     attempt: int
     kind: str = ""  # of the task
+    target: str = ""  # for admission; empty until it is read
+    slot: Any = None  # its `Slot`, from admission to the claim
     notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
     arrived: float = field(default_factory=clock.monotonic)

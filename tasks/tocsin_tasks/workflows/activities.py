@@ -453,8 +453,7 @@ async def _wait_for_return(
         return
     heartbeats.restart_timeout()
     returned = asyncio.wrap_future(call)
-    with attempt.without_slot():
-        while not returned.done():
-            if (seconds := min(attempt.deadline - clock.monotonic(), heartbeats.remaining(limit))) <= 0:
-                return
-            await wait_for_any([returned], seconds)
+    while not returned.done():
+        if (seconds := min(attempt.deadline - clock.monotonic(), heartbeats.remaining(limit))) <= 0:
+            return
+        await wait_for_any([returned], seconds)

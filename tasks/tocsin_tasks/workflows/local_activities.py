@@ -2,7 +2,7 @@
 
 The workflow's lease covers them. An activity that ends within LOCAL_SECONDS is stored only as events. An activity
 that takes longer, or fails, becomes a run that this worker is executing, with its own heartbeats, retries and slot.
-Activities go to the queues if this worker has no free slot for them, if a workflow starts many of them at once, or if
+Activities go to the queues if this worker does not admit them, if a workflow starts many of them at once, or if
 they have a concurrency limit, `wait_for_stop`, or a pool or a name that this worker does not serve. Parallel
 activities also go to the queues, and so to all workers, unless they were quick in their last execution here.
 
@@ -26,12 +26,14 @@ from msgspec.structs import replace
 from tocsin import clock
 from tocsin.ids import own_run
 from tocsin.model.policy import is_unrepeatable
-from tocsin.model.tasks.task_kinds import ACTIVITY
+from tocsin.model.tasks.task_kinds import ACTIVITY, admission_target
+from tocsin.store.attempts.overflow import Line
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
 from tocsin.workflows.engine.decisions import Decisions
 from tocsin.workflows.history.events import Event, Kind, gives_up
+from tocsin_tasks.execution.admission import Slot
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows.child_runs import definition_of
@@ -59,7 +61,9 @@ class LocalActivities:
     def __init__(self, workflow: Attempt, group: SlotGroup) -> None:
         self._workflow, self._group = workflow, group
         self._pools = group.settings.pool_names
+        self._admission = group.attempts.admission
         self._ready: list[ChildRun] = []  # have a slot, but have not started
+        self._slots: dict[int, Slot] = {}  # of the ready ones, by their numbers
         self._running: dict[int, _RunningActivity] = {}
 
     def __bool__(self) -> bool:
@@ -90,12 +94,17 @@ class LocalActivities:
         ]
         if len(local) + len(self._running) > 1:
             local = [child for child in local if _is_quick(child)]
-        too_many = len(local) + len(self._running) > MAX_LOCAL or len(local) > self._group.attempts.free
-        if not local or too_many:
+        if len(local) + len(self._running) > MAX_LOCAL or not (local := list(filter(self._admit, local))):
             return children
-        self._group.attempts.take(len(local))
         self._ready = [replace(child, token=uuid4()) for child in local]
         return [] if len(local) == len(children) else [child for child in children if child not in local]
+
+    def _admit(self, child: ChildRun) -> bool:
+        """Take a slot in the tier of the workflow."""
+        target = admission_target(child.definition["task"], self._workflow.claimed.job_name)
+        if slot := self._admission.admit(Line(self._workflow.slot.queue, ACTIVITY, target)):
+            self._slots[child.seq] = slot
+        return slot is not None
 
     def _with_attempts(self, children: list[ChildRun], lost: Collection[int]) -> list[ChildRun]:
         """Return the children, with `attempt=2` where the first attempt was lost with a worker."""
@@ -133,7 +142,7 @@ class LocalActivities:
         ready, self._ready, queued = self._ready, [], []
         for child in ready:
             if hold and child not in stored:
-                self._group.attempts.release(1)
+                self._admission.release(self._slots.pop(child.seq))
                 queued.append(replace(child, token=None))
                 continue
             attempt = self._attempt(child, hold)
@@ -154,7 +163,7 @@ class LocalActivities:
             if finished and result is not None and result.ending is Ending.SUCCEEDED:
                 ended.append(_end(running))
                 del self._running[running.child.seq]
-                self._group.attempts.release(1)
+                self._admission.release(running.attempt.slot)
             else:
                 runs.append(_with_details(running))
         return ended, runs
@@ -175,7 +184,8 @@ class LocalActivities:
 
     def close(self) -> None:
         """Stop all activities and release their slots. The next worker executes them again."""
-        self._group.attempts.release(len(self._ready))
+        while self._slots:
+            self._admission.release(self._slots.popitem()[1])
         self._ready = []
         for seq in list(self._running):
             self._stop(seq)
@@ -184,7 +194,7 @@ class LocalActivities:
         running = self._running.pop(seq, None)
         if running is not None:
             running.attempt.stop(Stop.CANCELLED)
-            running.work.add_done_callback(lambda _: self._group.attempts.release(1))
+            running.work.add_done_callback(lambda _: self._admission.release(running.attempt.slot))
 
     def _attempt(self, child: ChildRun, hold: str | None) -> Attempt:
         workflow = self._workflow.claimed
@@ -206,8 +216,9 @@ class LocalActivities:
         )
         deadline = clock.monotonic() + claimed.timeout
         return Attempt(
-            claimed=claimed, deadline=deadline, lease_end=deadline, workflow_token=workflow.lease.token
-        )
+            claimed=claimed, deadline=deadline, lease_end=deadline, slot=self._slots.pop(child.seq),
+            workflow_token=workflow.lease.token,
+        )  # fmt: skip
 
 
 def _is_quick(child: ChildRun) -> bool:

@@ -43,7 +43,8 @@ class Reader:
         """
         # An inbox of any size is read in the end, because each repeated workflow task allows more time.
         extra_seconds = min(self.attempt.claimed.passed_on_seconds, PROGRESS_SECONDS)
-        with self.attempt.without_slot():  # held slots would keep the batches of claims and reads small
+        # Held slots would keep the batches of claims and reads small.
+        async with self.attempt.without_slot():
             page = await self.journal.read(HistoryRequest(key=key, after=after, extra_seconds=extra_seconds))
         await self.code.with_codec(open_page, page, self.code.values)
         if page.unreadable:

@@ -384,7 +384,7 @@ def _no_worker(world: World) -> Asked:
     return occurrence
 
 
-@situation("pool_full", "All 1 slots")
+@situation("pool_full", "have no free slot")
 def _pool_full(world: World) -> Asked:
     occurrence = world.due(pool="small")
     world.fire()

@@ -31,6 +31,7 @@ FIGURES = {
     ],
     "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run", "redbeat, entries sent"],
     "spread": ["100 a second, CPU of a run", "500 a second, lateness p99"],
+    "neighbours": ["Redis, while the runs wait, lateness p99", "Redis, all runs succeed after the recovery"],
     "size": ["page Runs, p95", "burst, CPU of a run", "100 a second, lateness p99"],
     "apply": ["apply, new", "apply, unchanged", "apply, changed", "apply, removed"],
     "limits": [

@@ -32,6 +32,13 @@ def test_run_long_after_a_fault_is_late(kind: str) -> None:
     assert verdicts(history) == {"late"}
 
 
+def test_hanging_target_excuses_no_late_run() -> None:
+    history = sound()
+    history.arrivals[2] = arrival(30, delay=LATE + 0.5)
+    history.faults = [fault("hanging-target", 20, 40, "")]
+    assert verdicts(history) == {"late"}
+
+
 def test_recovery_that_takes_too_long_is_late() -> None:
     """A fault excuses runs that were due during it, but only until its recovery window ends."""
     history = sound()

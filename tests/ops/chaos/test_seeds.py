@@ -14,7 +14,7 @@ from chaos.trial import Options, run
 pytestmark = pytest.mark.slow
 
 SMALL = Shape(nodes=2, workers=2, databases=2, rabbits=1, zookeepers=1)
-FAULTS = {1: ["kill-beat", "pause-worker"], 2: ["lost-commit", "kill-worker", "pause-beat"]}
+FAULTS = {1: ["kill-beat", "pause-worker", "hanging-target"], 2: ["lost-commit", "kill-worker", "pause-beat"]}
 # On a busy machine runs can be late and a four-second lease can expire; `make chaos` checks those as well.
 TIMED = {"late", "unjustified"}
 

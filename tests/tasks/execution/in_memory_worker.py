@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -17,9 +17,11 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.envelope import Keyring
+from tocsin.store.attempts.overflow import Line, Message
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.partition_locations import PartitionMovedError
+from tocsin_tasks.execution.admission import Admission
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver
@@ -51,6 +53,7 @@ class Run:
     attempt: int = 1
     token: UUID | None = None
     cancel: bool = False
+    target: str = "job"
     is_poison: bool = False
     next_run_in: float | None = None  # of a job with the policy `skip`
     results: list[Result] = field(default_factory=list)
@@ -65,6 +68,7 @@ class Database:
 
     def __init__(self) -> None:
         self.runs: dict[RunKey, Run] = {}
+        self.overflow: dict[RunKey, Message] = {}
         self.changed = asyncio.Event()
         self.down = False
         self.moved: set[int] = set()
@@ -105,11 +109,35 @@ class MemoryStore:
             if run.status is RunStatus.QUEUED or run.token == wish.token:
                 run.status, run.token = RunStatus.RUNNING, wish.token
                 claimed[run.key] = Claimed(
-                    lease=wish, job_name="job", task={"test": {}}, retry_policy={"maxAttempts": 2, "initialSec": 60},
+                    lease=wish, job_name=run.target, task={"test": {}}, retry_policy={"maxAttempts": 2, "initialSec": 60},
                     timeout=60, cancel_requested=run.cancel, lateness=0.0, is_poison=run.is_poison,
                     blocks_others=run.next_run_in is not None, next_run_in=run.next_run_in or 0.0,
                 )  # fmt: skip
         return claimed, self._away(requested, claimed)
+
+    async def targets(self, keys: Sequence[RunKey]) -> dict[RunKey, str]:
+        self._database.answer()
+        return {key: self._database.runs[key].target for key in keys if key in self._database.runs}
+
+    async def add_overflow(self, messages: Sequence[Message]) -> None:
+        self._database.answer()
+        self._database.overflow |= {message.key: message for message in messages}
+
+    async def overflow_lines(self, queues: Collection[str]) -> list[Line]:
+        return [message.line for message in self._database.overflow.values()]
+
+    async def take_overflow(self, counts: Mapping[Line, int]) -> list[Message]:
+        self._database.answer()
+        stored = self._database.overflow
+        taken = [
+            m
+            for line, count in counts.items()
+            for m in [m for m in stored.values() if m.line == line][:count]
+        ]
+        return [stored.pop(message.key) for message in taken]
+
+    async def delete_overflow(self, keys: Sequence[RunKey]) -> None:
+        pass
 
     def _away(self, requested: Iterable[Lease], written: Iterable[RunKey]) -> set[int]:
         return {lease.key.partition for lease in requested if lease.key not in written} & self._database.moved
@@ -199,7 +227,7 @@ class Scene:
             secrets=SecretCache(self.settings.shards, Keyring(())),
             open_store=lambda shard, shards: MemoryStore(shard, shards, self.database),
         )
-        self.group = SlotGroup(worker, "", Attempts(slots), {"test": self.runner})
+        self.group = SlotGroup(worker, "", Attempts(Admission(slots)), {"test": self.runner})
         self.path = self.group.paths[0]
         self._tag = 0
 

@@ -53,7 +53,7 @@ async def test_message_is_acked_when_its_run_is_claimed_and_the_result_is_stored
         go.set()
         await scene.ended(run)
     assert (run.status, run.last.http_status) == (RunStatus.SUCCEEDED, 201)
-    assert scene.group.attempts.free == 10
+    assert scene.group.attempts.admission.free == 10
 
 
 @on_a_loop
@@ -96,10 +96,10 @@ async def test_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots(
     runs = scene.queue(limit + 5)
     claiming = asyncio.create_task(scene.path.claimer.claim_forever())
     await scene.until(lambda: sum(attempt.result is not None for attempt in attempts.all()) >= limit)
-    assert (len(attempts), attempts.free) == (limit, 0)
+    assert (len(attempts), attempts.admission.free) == (limit, 0)
     finishing = asyncio.create_task(scene.path.finisher.finish_forever())
     await scene.ended(*runs)
-    assert attempts.free == 2
+    assert attempts.admission.free == 2
     claiming.cancel()
     finishing.cancel()
 
@@ -168,7 +168,7 @@ async def test_success_yields_to_starts_until_the_backlog_ends(monkeypatch) -> N
         go.set()
         await scene.ended(first, *others)
     assert {run.status for run in (first, *others)} == {RunStatus.SUCCEEDED}
-    assert scene.group.attempts.free == 1
+    assert scene.group.attempts.admission.free == 1
 
 
 @pytest.mark.slow

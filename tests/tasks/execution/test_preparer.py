@@ -13,6 +13,7 @@ from tocsin.store.attempts.reservations import Scope
 from tocsin.store.triggers import lead
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_tasks.execution import preparer
+from tocsin_tasks.execution.admission import Admission
 from tocsin_tasks.execution.pg_listener import Notification
 from tocsin_tasks.execution.preparer import Capacity, Preparer
 from tocsin_tasks.execution.run_store import RunStore
@@ -63,6 +64,11 @@ def test_full_worker_ignores_announcements_and_a_cordoned_one_gives_its_runs_bac
 
     capacity, store = Capacity(), RunStore(shards.shards[0], shards)
     worker = Preparer(
-        capacity, NoRunners(), store, scope=Scope(queues=[("default", "default")]), on_due=lambda: None
+        capacity,
+        NoRunners(),
+        store,
+        Admission(500),
+        scope=Scope(queues=[("default", "default")]),
+        on_due=lambda: None,
     )
     asyncio.run(work())

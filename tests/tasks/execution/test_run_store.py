@@ -21,6 +21,7 @@ from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.ids import partition_of
 from tocsin.store.attempts.records import Claimed, Lease
+from tocsin_tasks.execution.admission import Admission
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.heartbeat import Heartbeat
 from tocsin_tasks.execution.run_store import RunStore
@@ -108,7 +109,7 @@ def test_heartbeat_that_comes_too_late_cuts_nothing(sharded: str, tables: list[T
         lateness=0,
     )  # fmt: skip
     attempt = Attempt(claimed=claimed, deadline=monotonic() + 60, lease_end=monotonic() + 60)
-    attempts = Attempts(1)
+    attempts = Attempts(Admission(1))
 
     async def beat() -> bool:
         store = RunStore(settings.shards.shards[0], settings.shards)

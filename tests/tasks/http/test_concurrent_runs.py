@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import resource
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -31,7 +28,7 @@ def test_calls_that_hang_keep_their_leases(
 ) -> None:
     """The target does not respond until every lease has been renewed three times."""
     keys = [table.run(table.job(f"{receiver.url}/hold", timeoutSec=2 * LEASE)) for _ in range(RUNS)]
-    worker = start_worker(redis_url, worker_slots=RUNS, run_lease=LEASE, heartbeat_interval=0.5)
+    worker = start_worker(redis_url, run_lease=LEASE, heartbeat_interval=0.5)
     publish = publisher(redis_url)
     for key in keys:
         publish(key)
@@ -45,22 +42,3 @@ def test_calls_that_hang_keep_their_leases(
     assert {table.read(key, "attempt") for key in keys} == {1}
     assert len(receiver.requests()) == RUNS + 1  # the release
     assert peak_mib(worker.pid) < 200
-
-
-def test_worker_makes_room_for_its_sockets() -> None:
-    """Also where a shell allows few files, as long as the hard limit allows more."""
-    code = (
-        "import resource; from tocsin_tasks.http.connection_pool import reserve;"
-        "resource.setrlimit(resource.RLIMIT_NOFILE, (64, {hard})); reserve(1000);"
-        "print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])"
-    )
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    enough = subprocess.run(
-        [sys.executable, "-c", code.format(hard=hard)], capture_output=True, text=True, check=True
-    )
-    assert (int(enough.stdout), enough.stderr) == (1256, "")
-    scarce = subprocess.run(
-        [sys.executable, "-c", code.format(hard=512)], capture_output=True, text=True, check=True
-    )
-    assert int(scarce.stdout) == 512
-    assert "needed=1256 allowed=512" in scarce.stderr

@@ -290,3 +290,20 @@ def test_calls_use_the_connections_that_were_opened_ahead() -> None:
             pool.close()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+def test_idle_connection_is_closed_without_a_further_call(monkeypatch, is_used: bool) -> None:
+    monkeypatch.setattr(connection_pool, "KEEPALIVE_SECONDS" if is_used else "UNUSED_SECONDS", 0.01)
+
+    async def main() -> None:
+        async with await asyncio.start_server(Server(), "127.0.0.1", 0) as listener:
+            pool = ConnectionPool(GuardedNetwork(parse_egress(LOOPBACK)), idle_limit=10)
+            origin = Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1])
+            request = b"GET / HTTP/1.1\r\n\r\n"
+            await (
+                pool.call(origin, request, Heard(), head_only=False) if is_used else pool.warm_up(origin, 1)
+            )
+            await until(lambda: len(pool) == 0)
+
+    asyncio.run(main())

@@ -163,8 +163,8 @@ def test_full_worker_leaves_messages_to_one_that_is_not(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
     held = [table.run(table.job(f"{receiver.url}/hold")) for _ in range(2)]
-    options = {"worker_slots": 2, "claim_batch": 10, "message_hold": 1}
-    full = start_worker(broker_url, **options)
+    options = {"worker_slots": 2, "claim_batch": 10}
+    start_worker(broker_url, **options)
     publish = publisher(broker_url)
     for key in held:
         publish(key)
@@ -172,7 +172,7 @@ def test_full_worker_leaves_messages_to_one_that_is_not(
     waiting = [table.run(table.job(f"{receiver.url}/ok")) for _ in range(2)]
     for key in waiting:
         publish(key)
-    full.wait_for_line("messages_returned")
+    eventually(lambda: table.conn.execute("SELECT FROM overflow").rowcount == 2)
     other = start_worker(broker_url, **options)
     for key in waiting:
         assert table.wait(receiver, key, "succeeded") == "succeeded"

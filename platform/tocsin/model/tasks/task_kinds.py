@@ -5,6 +5,7 @@ The table imports no model, because building the models would slow down the comm
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -13,6 +14,7 @@ WORKFLOW, ACTIVITY, COMMAND, FUNCTION = "workflow", "activity", "command", "func
 KUBERNETES = "kubernetes"
 # Time for which an attempt waits for its pod to be deleted, or after its timeout for the API server.
 OVERTIME_SECONDS = 600
+MAX_TARGET_CHARS = 200
 APP_PREFIX = "celery:"  # see `queues.app_release`
 
 
@@ -77,6 +79,9 @@ class TaskKind(NamedTuple):
     # Failures are grouped by the first of these fields that is set; without any, by the job's name.
     target_fields: tuple[str, ...] = ("name",)
     target_pattern: str = ""  # regular expression whose group is the part of that field that counts
+    # Admission limits the slots of each such target, unless all tasks of the kind wait for this one.
+    shared_target: str = ""
+    is_urgent: bool = False  # some slots are reserved for it
 
 
 TASK_KINDS = {
@@ -91,7 +96,10 @@ TASK_KINDS = {
             time_fields=("command", "args", "env"), is_process=True, has_image=True, prints_output=True,
             stop_grace=10, is_adopted=True, describe=_describe_container, target_fields=("image",),
         ),
-        TaskKind("celery", time_fields=("args", "kwargs", "headers"), reads_job=True, has_arguments=True),
+        TaskKind(
+            "celery", time_fields=("args", "kwargs", "headers"), reads_job=True, has_arguments=True,
+            shared_target="the Celery broker",
+        ),
         TaskKind(
             WORKFLOW, enabled_by="workflow_modules", variable="TOCSIN_WORKFLOWS", slots="workflow_slots",
             time_fields=("args", "kwargs", "context"), survives_worker=True, has_arguments=True,
@@ -100,7 +108,7 @@ TASK_KINDS = {
             ACTIVITY, enabled_by="workflow_modules", variable="TOCSIN_WORKFLOWS", slots="workflow_slots",
             in_jobs=False,
         ),
-        TaskKind("notice", has_http_status=True, describe=_describe_channel),
+        TaskKind("notice", has_http_status=True, describe=_describe_channel, is_urgent=True),
         TaskKind(
             COMMAND, enabled_by="commands", slots="command_slots", scales_pods=False,
             time_fields=("run", "env", "stdin"),  # not `script`, because a shell parses it
@@ -136,6 +144,27 @@ def describe_target(task: Mapping[str, Any]) -> str:
     """Return the URL, program or function in the `task` of a job document, whose kind may be of a newer release."""
     kind, fields = next(iter(task.items()))
     return TASK_KINDS.get(kind, TaskKind(kind)).describe(fields)
+
+
+def admission_target(task: Mapping[str, Any], job_name: str) -> str:
+    """Return the target whose slots a worker limits; `store/run_sql/targets.py` has the same in SQL."""
+    name, fields = next(iter(task.items()), ("", None))
+    kind = TASK_KINDS.get(name) or TaskKind(name)
+    target = kind.shared_target
+    for path in kind.target_fields:
+        target = target or _text_at(fields, path)
+    if kind.target_pattern:
+        target = match[1] if (match := re.match(kind.target_pattern, target)) else ""
+    return (target or job_name)[:MAX_TARGET_CHARS]
+
+
+def _text_at(value: Any, path: str) -> str:
+    try:
+        for key in path.split("."):
+            value = value[int(key) if isinstance(value, list) else key]
+    except (LookupError, TypeError, ValueError):
+        return ""
+    return value if isinstance(value, str) else ""
 
 
 def slot_counts(settings: object) -> dict[str, int]:

@@ -69,12 +69,14 @@ WHERE partition_id = ANY(%(partitions)s) AND status = 'queued' AND fired_at < (S
 ORDER BY fired_at LIMIT %(limit)s
 """
 
-# Index: runs_queued, jobs_pkey. Cost: the runs that were queued in this time and are still unclaimed.
+# Index: runs_queued, overflow_pkey, jobs_pkey. Cost: the runs that were queued in this time and are still unclaimed.
 RECENTLY_QUEUED = f"""
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace, {POOL} AS pool
 FROM (
-    SELECT * FROM live_runs WHERE partition_id = ANY(%(partitions)s) AND status = 'queued'
+    SELECT * FROM live_runs r WHERE partition_id = ANY(%(partitions)s) AND status = 'queued'
       AND fired_at BETWEEN (SELECT clock_timestamp()) - %(oldest)s::interval AND (SELECT clock_timestamp()) - %(age)s::interval
+      AND NOT EXISTS (SELECT FROM overflow o WHERE o.job_id = r.job_id AND o.scheduled_at = r.scheduled_at
+                      AND o.attempt = r.attempt OFFSET 0)
     LIMIT %(limit)s
 ) r, LATERAL (SELECT * FROM jobs j WHERE j.partition_id = r.partition_id AND j.job_id = r.job_id LIMIT 1) j
 """

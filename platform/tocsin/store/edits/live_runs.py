@@ -18,7 +18,7 @@ import psycopg
 from tocsin.ids import partition_of
 from tocsin.model.defaults import stored_parts
 from tocsin.model.job import JobDocument
-from tocsin.model.tasks.task_kinds import WORKFLOW
+from tocsin.model.tasks.task_kinds import WORKFLOW, admission_target
 from tocsin.store.concurrency.sql import IS_ACTIVE
 from tocsin.store.edits import stopping
 from tocsin.store.jobs.next_trigger import has_overlap_policy
@@ -60,8 +60,12 @@ class Edit:
 
     @property
     def changes_queue(self) -> bool:
-        """Whether runs are sent to other workers."""
-        return (self.old.pool, self.old.tier) != (self.new.pool, self.new.tier) or self.is_other_kind
+        """Whether runs are sent to other workers, or wait there for another target."""
+        old, new = (
+            (job.pool, job.tier, admission_target(job.document()["task"], job.name))
+            for job in (self.old, self.new)
+        )
+        return old != new or self.is_other_kind
 
     @property
     def changes_admission(self) -> bool:

@@ -1,17 +1,25 @@
-"""SQL for the target of a job, by which failures are grouped."""
+"""SQL for the target of a job or run, by which failures are grouped and slots are limited."""
 
 from __future__ import annotations
 
-from tocsin.model.tasks.task_kinds import JOB_KINDS, TASK_KINDS, TaskKind
+from tocsin.model.tasks.task_kinds import JOB_KINDS, MAX_TARGET_CHARS, TASK_KINDS, TaskKind
 
 
-def _target_of(kind: TaskKind) -> str:
+def _target_of(kind: TaskKind, document: str) -> str:
     paths = (f"task,{kind.name},{field.replace('.', ',')}" for field in kind.target_fields)
-    values = ", ".join(f"j.definition #>> '{{{path}}}'" for path in paths)
+    values = ", ".join(f"{document} #>> '{{{path}}}'" for path in paths)
     target = f"coalesce({values})" if values else "j.name"
     return f"substring({target} FROM '{kind.target_pattern}')" if kind.target_pattern else target
 
 
-_CASES = " ".join(f"WHEN '{name}' THEN {_target_of(TASK_KINDS[name])}" for name in JOB_KINDS)
+_CASES = " ".join(f"WHEN '{name}' THEN {_target_of(TASK_KINDS[name], 'j.definition')}" for name in JOB_KINDS)
 # The host, image or name that the task of the job `j` uses.
 TARGET_SQL = f"CASE j.task_kind {_CASES} ELSE j.definition -> 'task' -> j.task_kind ->> 'name' END"
+
+_RUN_CASES = " ".join(
+    f"WHEN '{name}' THEN "
+    + (f"'{kind.shared_target}'" if kind.shared_target else _target_of(kind, "coalesce(r.own, j.definition)"))
+    for name, kind in TASK_KINDS.items()
+)
+# `task_kinds.admission_target` of the run `r` of the job `j`.
+ADMISSION_TARGET_SQL = f"left(coalesce(CASE r.task_kind {_RUN_CASES} END, j.name), {MAX_TARGET_CHARS})"

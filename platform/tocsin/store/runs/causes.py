@@ -13,6 +13,7 @@ from sqlalchemy import Text, case, cast, func, literal_column, null, select
 from tocsin.model.cause import EXCEPTION_CLASS, NO_DETAIL
 from tocsin.model.status import Reason, RunStatus
 from tocsin.store.run_sql.targets import TARGET_SQL
+from tocsin.store.runs.wait_causes import awaited_target
 from tocsin.store.schema.tables import jobs
 
 _UPSTREAM_SQL = """translate(j.extras #>> '{after,jobs}', '[]" ', '')"""
@@ -33,9 +34,10 @@ def cause_of(run: Any) -> Any:
         (waits_upstream & job.c.paused, str(Reason.JOB_PAUSED)),
         else_=func.coalesce(run.c.reason, run.c.status),
     )
+    queue = (run.c.tier, job.c.pool, run.c.task_kind)
     target = case(
         (reason == Reason.JOB_PAUSED, None),
-        (run.c.status == RunStatus.QUEUED, func.concat_ws(" ", run.c.tier, job.c.pool, run.c.task_kind)),
+        (run.c.status == RunStatus.QUEUED, func.concat_ws(" ", *queue, func.nullif(awaited_target(run), ""))),
         (run.c.reason == Reason.LIMIT, job.c.gate),
         (run.c.reason == Reason.UPSTREAM, literal_column(_UPSTREAM_SQL)),
         (is_held, job.c.name),

@@ -6,7 +6,6 @@ limit and has a LIMIT.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -16,9 +15,10 @@ from sqlalchemy import Connection, and_, select, text
 from tocsin.config.queues import consumed
 from tocsin.ids import RunKey
 from tocsin.model.tasks.task_kinds import OWN_QUEUES
+from tocsin.store.cluster.workers import SlotHolder, read_slot_holders
 from tocsin.store.concurrency.sql import queue_order
-from tocsin.store.runs.manual import key_of
-from tocsin.store.schema.tables import jobs, live_runs, partitions, runs
+from tocsin.store.runs.manual import key_of, run_condition
+from tocsin.store.schema.tables import jobs, live_runs, overflow, partitions, runs
 
 MAX_BLOCKING_RUNS = 5  # blocking runs to return
 MAX_RUNS_AHEAD = 1_000  # maximum count of runs ahead
@@ -56,6 +56,7 @@ class Workers:
     out_of_service: int  # cordoned or draining
     slots: int
     running: int
+    slot_holders: list[SlotHolder]
 
 
 # Index: runs_limited.
@@ -182,16 +183,32 @@ def named(conn: Connection, blocker: Blocker, namespace: str) -> Blocker | None:
 _WORKERS = text("""
 SELECT count(*) FILTER (WHERE duty = 'serving'), count(*) FILTER (WHERE duty <> 'serving'),
        coalesce(sum(slots) FILTER (WHERE duty = 'serving'), 0),
-       coalesce(sum(running) FILTER (WHERE duty = 'serving'), 0)
+       coalesce(sum(running) FILTER (WHERE duty = 'serving'), 0), jsonb_agg(slot_holders)
 FROM workers WHERE expires_at > clock_timestamp() AND (queues IS NULL OR queues && CAST(:queues AS text[]))
 """)
 
 
 def workers_of(conn: Connection, tier: str, pool: str, kind: str, spread: int) -> Workers:
     """Return the workers for runs of this tier, pool and kind. Workers register in the first shard."""
-    queues: Sequence[str] = consumed([tier], [pool], spread, [kind if kind in OWN_QUEUES else ""])
-    serving, out, slots, running = conn.execute(_WORKERS, {"queues": list(queues)}).one()
-    return Workers(serving=serving, out_of_service=out, slots=slots, running=running)
+    group = kind if kind in OWN_QUEUES else ""
+    queues = consumed([tier], [pool], spread, [group])
+    serving, out, slots, running, columns = conn.execute(_WORKERS, {"queues": queues}).one()
+    holders = [holder for holder in read_slot_holders(columns or ()) if holder.kind == group]
+    return Workers(serving=serving, out_of_service=out, slots=slots, running=running, slot_holders=holders)
+
+
+def awaited_target(run: Any) -> Any:
+    """Return SQL for the target that a queued run waits for: empty for any slot, NULL if it is in the broker.
+
+    Index: overflow_pkey.
+    """
+    same_attempt = (overflow.c[name] == run.c[name] for name in ("job_id", "scheduled_at", "attempt"))
+    return select(overflow.c.target).where(*same_attempt).correlate(run).scalar_subquery()
+
+
+def awaited_target_of(conn: Connection, key: RunKey) -> str | None:
+    """Return the `awaited_target` of one run."""
+    return conn.execute(select(awaited_target(runs)).select_from(runs).where(run_condition(key))).scalar()
 
 
 # Index: partitions_pkey.

@@ -66,6 +66,8 @@ RULES: dict[str, Rule] = {
     "tokens": Rule("tokens", "least(revoked_at, expires_at) < %(audit)s", is_partitioned=False),
     "workers": Rule("workers", "expires_at < %(now)s - interval '1 day'", is_partitioned=False),
     "celery_apps": Rule("celery_apps", "seen_at < %(now)s - interval '1 day'", is_partitioned=False),
+    # Of queues that have lost their workers. The sweeper sends a run again that is still queued.
+    "overflow": Rule("overflow", "added_at < %(now)s - interval '1 day'", is_partitioned=False),
     "releases": Rule("releases", "seen_at < %(retention)s", is_partitioned=False),
     "celery_beats": Rule("celery_beats", "expires_at < %(retention)s", is_partitioned=False),
     "dead_messages": Rule("dead_messages", "received_at < %(retention)s", is_partitioned=False),

@@ -630,6 +630,7 @@ workers = Table(
     Column("release", Text),  # of its workflows
     Column("features", ARRAY(Text)),  # that it can execute; NULL: older. See `store/cluster/features.py`
     Column("teams", ARRAY(Text)),  # that it serves; see `model/served_teams.py`
+    Column("slot_holders", JSONB),  # targets with the most slots; see `store/cluster/workers.py`
     comment="Workers that were seen lately (first shard only)",
 )
 
@@ -868,6 +869,23 @@ gate_queue = Table(
         "gate_queue_requested", "gate", text("coalesce(requested_at, scheduled_at)"), "scheduled_at", "job_id"
     ),
     comment="Runs that wait for a permit of a concurrency limit",
+)
+
+overflow = Table(
+    "overflow",
+    metadata,
+    # Without a partition: like a message of the broker, a row stays where it is when its run moves.
+    Column("job_id", UUID(as_uuid=True), nullable=False),
+    Column("scheduled_at", Instant, nullable=False),
+    Column("attempt", Integer, nullable=False),
+    Column("queue", Text, nullable=False),  # of the broker
+    Column("task_kind", Text, nullable=False),
+    Column("target", Text, nullable=False),  # that the run waits for; empty: it waits for any slot
+    Column("added_at", Instant, nullable=False),
+    Column("taken_until", Instant),  # a worker is about to claim the run
+    PrimaryKeyConstraint("job_id", "scheduled_at"),
+    Index("overflow_lines", "queue", "task_kind", "target", "added_at", "scheduled_at"),
+    comment="Messages of queued runs that a worker could not admit",
 )
 
 permits = Table(

@@ -60,7 +60,7 @@ class _Workflow:
 
 def read(shards: ShardMap, key: RunKey, *, lists_failures: bool) -> Plan:
     """Return the plan. It has the failed calls with `lists_failures`, and if the repair would repeat no call."""
-    plan, waiting, visited = Plan(), [_Workflow(key)], set()
+    plan, waiting, visited = Plan(), [_Workflow(key)], set[RunKey]()
     while waiting:
         waiting.sort(key=lambda workflow: workflow.is_continued)
         last = waiting[-1]

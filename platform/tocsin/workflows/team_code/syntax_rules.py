@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from tocsin.workflows import captures
-from tocsin.workflows.decorators import activity, workflow
 
 _ORDERED = frozenset({"create_task", "ensure_future", "Task", "Future", "int", "float", "bool"})
 _KEEP_ORDER = frozenset({"enumerate", "filter", "iter", "list", "map", "reversed", "tuple", "zip"})
@@ -53,7 +52,7 @@ def _capturing_definitions(tree: ast.Module, resolve: Callable[[ast.AST], Any]) 
 
     def defines(node: ast.AST) -> bool:
         decorator = resolve(node.func if isinstance(node, ast.Call) else node)
-        return decorator is activity or decorator is workflow
+        return issubclass(type(decorator), captures.DefiningDecorator)
 
     nodes, variables = list(ast.walk(tree)), _bindings(tree).keys()
     passed = [

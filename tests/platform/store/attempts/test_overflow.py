@@ -1,0 +1,74 @@
+"""Messages in the overflow, and the targets of runs."""
+
+from __future__ import annotations
+
+import json
+from uuid import uuid4
+
+import pytest
+
+from tests.guards.job_fields import TASKS
+from tests.platform.store.calls import as_worker
+from tocsin.ids import RunKey
+from tocsin.model.tasks.task_kinds import admission_target
+from tocsin.store.attempts import overflow, reaping
+from tocsin.store.attempts.overflow import Line, Message
+
+SLOW, ANY = Line("tocsin.default", "http", "slow.example"), Line("tocsin.default", "http")
+
+
+@pytest.fixture
+def call(database_url):
+    return lambda function, *args: as_worker(database_url, function, *args)
+
+
+def messages(line, count):
+    return [Message(line, RunKey(uuid4(), number), 1) for number in range(count)]
+
+
+def test_lines_are_listed_by_queue_and_taken_from_their_front(call):
+    first, second, other = messages(SLOW, 3), messages(SLOW, 2), messages(ANY, 1)
+    for batch in (first, second, other, messages(SLOW._replace(queue="tocsin.batch"), 1), first[:1] * 2):
+        call(overflow.add, batch)
+    assert call(overflow.lines, ["tocsin.default", "tocsin.critical"]) == [ANY, SLOW]
+    assert set(call(overflow.take, {SLOW: 4, ANY: 4})) == {*first, second[0], *other}
+
+
+def test_message_of_a_dead_worker_appears_again(call, table, monkeypatch):
+    monkeypatch.setattr(overflow, "TAKE", overflow.TAKE.replace(f"{overflow.TAKEN_SECONDS} s", "1 hour"))
+    call(overflow.add, both := messages(SLOW, 2))
+    assert (set(call(overflow.take, {SLOW: 5})), call(overflow.take, {SLOW: 5})) == (set(both), [])
+    call(overflow.delete, [both[0].key])
+    table.conn.execute("UPDATE overflow SET taken_until = now()")
+    assert call(overflow.take, {SLOW: 5}) == both[1:]
+
+
+def test_later_attempt_outlasts_the_deletion_and_the_copies_of_an_earlier_one(call):
+    call(overflow.add, first := messages(SLOW, 1))
+    call(overflow.take, {SLOW: 1})
+    call(overflow.add, second := [first[0]._replace(attempt=2)])
+    call(overflow.delete, [first[0].key])
+    call(overflow.add, first)
+    assert call(overflow.take, {SLOW: 5}) == second
+
+
+def test_stored_message_does_not_count_as_lost(call, table):
+    stored, lost = (table.run(table.job()) for _ in range(2))
+    call(overflow.add, [Message(SLOW, stored, 1)])
+    runs = reaping.recently_queued(
+        table.conn, {stored.partition: 1, lost.partition: 1}, older_than=0, younger_than=600
+    )
+    assert [run.key for run in runs] == [lost]
+
+
+def test_database_and_worker_agree_on_the_target_of_each_kind(call, table):
+    tasks = [*({kind: task} for kind, task in TASKS.items()), {"activity": {"name": "shop.charge"}}]
+    tasks.append({"kubernetes": {"cronJob": "nightly"}})
+    keys = [table.run(table.job()) for _ in tasks]
+    for key, task in zip(keys, tasks, strict=True):
+        statement = "UPDATE runs SET task_kind = %s, own = %s WHERE job_id = %s"
+        table.conn.execute(statement, (next(iter(task)), json.dumps({"task": task}), key.job_id))
+    expected = [admission_target(task, f"job-{number}") for number, task in enumerate(tasks, start=1)]
+    keys.append(table.run(table.job("https://api.example.com:8443/a?b")))
+    assert list(map(call(overflow.targets, keys).get, keys)) == [*expected, "api.example.com:8443"]
+    assert {"the Celery broker", "shop.charge", "nightly"} < set(expected)

@@ -1,0 +1,112 @@
+"""Limits of slots, tiers and targets, with the default number of slots of each kind."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+
+from tests.support.attempt import attempt, begun
+from tocsin.config.queues import consumed, queue_name
+from tocsin.config.settings import Settings
+from tocsin.model.status import Tier
+from tocsin.model.tasks.task_kinds import OWN_QUEUES, TASK_KINDS
+from tocsin.store.attempts.overflow import Line
+from tocsin_tasks.execution.admission import UNKNOWN_TARGET, Admission
+from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempts
+
+QUEUES = consumed(Tier, ["default"], 1)
+
+
+def line(target, tier="default", kind="http"):
+    return Line(queue_name(tier, kind=kind), kind, target)
+
+
+def fill(admission, *lines):
+    """Admit the runs of these lines, one line after the other, and return their numbers."""
+    return [len(list(iter(lambda line=line: admission.admit(line), None))) for line in lines]
+
+
+def test_each_hanging_host_leaves_room_for_the_next():
+    assert fill(Admission(500, QUEUES), *map(line, "abc")) == [360, 72, 15]
+
+
+def test_higher_tiers_and_notifications_find_room_however_many_hosts_hang():
+    admission = Admission(500, QUEUES, has_urgent_kinds=True)
+    by_tier = [
+        sum(fill(admission, *(line(f"{tier}{n}", tier) for n in range(600)))) for tier in reversed(Tier)
+    ]
+    assert by_tier == [400, 50, 40]
+    assert admission.admit(line("alerts", "batch", "notice"))
+
+
+def test_lower_tier_gets_a_slot_that_a_higher_tier_has_freed():
+    admission = Admission(500, QUEUES)
+    slots = [admission.admit(line(str(n), "critical")) for n in range(500)]
+    admission.release(slots[0])
+    assert admission.admit(line("report", "batch"))
+
+
+def test_worker_of_one_tier_leaves_no_slots_to_the_others():
+    admission = Admission(100, consumed(["batch"], ["default"], 1))
+    assert sum(fill(admission, *(line(str(n), "batch") for n in range(100)))) == 100
+
+
+@pytest.mark.parametrize("kind", OWN_QUEUES)
+def test_other_kinds_leave_room_for_other_targets_and_for_critical_runs(kind):
+    slots = Settings.model_fields[TASK_KINDS[kind].slots].default
+    admission = Admission(slots, consumed(Tier, ["default"], 1, [kind]))
+    hanging, *others = fill(admission, *(line(str(n), kind=kind) for n in range(slots)))
+    assert (hanging >= 2 * slots // 3, others[0] > 0) == (True, True)
+    assert admission.admit(line("urgent", "critical", kind))
+
+
+def test_limit_per_host_counts_runs_whose_targets_are_not_known_yet():
+    admission = Admission(500, QUEUES, max_per_target={"http": 20})
+    assert (admission.fits(20, QUEUES[:1]), admission.fits(21, QUEUES[:1])) == (True, False)
+    slots = [admission.admit(line(UNKNOWN_TARGET)) for _ in range(15)]
+    assert fill(admission, line("a")) == [5]
+    for slot in slots:
+        admission.set_target(slot, "b")
+    assert fill(admission, line("a"), line("b"), line("tasks", kind="celery"))[:2] == [15, 5]
+
+
+def test_runs_that_fit_are_admitted_whatever_their_targets_are():
+    chance = random.Random(1)
+    for _ in range(300):
+        admission = Admission(chance.choice([6, 32, 500]), QUEUES)
+        for _ in range(chance.randrange(admission.slots)):
+            admission.admit(line(chance.choice("aab"), chance.choice(list(Tier))))
+        lines = [line(chance.choice("aac"), chance.choice(list(Tier))) for _ in range(chance.randint(1, 60))]
+        if admission.fits(len(lines), {each.queue for each in lines}):
+            assert all(map(admission.admit, lines))
+
+
+def test_attempt_that_has_lent_its_slot_continues_only_with_a_free_one():
+    async def main():
+        attempts = Attempts(admission := Admission(1))
+        attempts.add(reader := begun(attempt({})))
+        reader.slot, has_read = admission.admit(line("a")), asyncio.Event()
+
+        async def read():
+            async with reader.without_slot():
+                borrowed.append(admission.admit(line("b")))
+                has_read.set()
+
+        borrowed, task = [], asyncio.create_task(read())
+        await has_read.wait()
+        assert not task.done()
+        admission.release(borrowed[0])
+        assert admission.admit(line("c")) is None
+        await task
+        attempts.remove(reader)
+        assert admission.free == 1
+
+    asyncio.run(main())
+
+
+def test_number_of_attempts_without_a_slot_is_bounded():
+    attempts = Attempts(Admission(1))
+    waiting = [begun(attempt({})) for _ in range(LENT_PER_SLOT + 1)]
+    assert [attempts.lend(waiter) for waiter in waiting] == [True] * LENT_PER_SLOT + [False]
