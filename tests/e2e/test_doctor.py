@@ -24,10 +24,12 @@ from beatshard.coordination.zookeeper import ZooKeeperCoordinator
 from tests.support.command_line import tocsin
 from tests.support.databases import Databases, role_without_tables
 from tests.support.paths import APPS
+from tests.support.patience import eventually
 from tests.support.pgbouncer import PgBouncer
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.rabbitmq import RabbitNode
+from tests.support.receiver import Receiver
 from tests.support.services import FAKETIME
 from tests.support.table import Table, publisher
 from tests.support.zookeeper import ZooKeeperServer
@@ -361,6 +363,27 @@ def dead_runs(cluster: Cluster) -> Planted:
 
 
 @contextmanager
+def slots_awaited(cluster: Cluster) -> Planted:
+    platform = cluster.platform
+    with tempfile.TemporaryDirectory() as directory, Receiver(Path(directory, "log")) as target:
+        job = platform.create("slow", f"{target.url}/hold", concurrency="allow", pool="narrow")
+        worker = platform.worker(
+            TOCSIN_POOLS="narrow", TOCSIN_HTTP_PER_HOST="1", TOCSIN_HEARTBEAT_INTERVAL="0.2"
+        )
+        runs = [platform.trigger(job) for _ in range(3)]
+        eventually(
+            lambda: cluster.sql.execute("UPDATE overflow SET added_at = now() - interval '1 h'").rowcount == 2
+        )
+        eventually(lambda: cluster.sql.execute("SELECT FROM workers WHERE slot_holders <> '[]'").rowcount)
+        host = target.url.removeprefix("http://")
+        yield {}, f"2 for {host}; slots in use: {host} (1)"
+        target.release()
+        assert {platform.wait_for_end(run)["status"] for run in runs} == {"succeeded"}
+    platform.client.delete(f"/jobs/{job}").raise_for_status()
+    assert worker.terminate() == 0
+
+
+@contextmanager
 def upstream_missing(cluster: Cluster) -> Planted:
     platform = cluster.platform
     platform.create("extract", f"http://{NOWHERE}/", **CHEAP)
@@ -569,6 +592,7 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
     "runs_waiting": runs_waiting,
     "runs_held": runs_held,
     "dead_runs": dead_runs,
+    "slots_awaited": slots_awaited,
     "upstream_missing": upstream_missing,
     "workflows_stuck": workflows_stuck,
     "broker_unverified": lambda _: setting(
@@ -658,7 +682,7 @@ def test_partitions_are_listed_by_node(
 
 @pytest.mark.ci_cases(
     "packages_overlap", "entry_refused", "database_unreachable", "schema_behind", "days_missing",
-    "triggers_set_aside", "workers_lost", "broker_rights_missing",
+    "triggers_set_aside", "workers_lost", "slots_awaited", "broker_rights_missing",
 )  # fmt: skip
 @pytest.mark.parametrize("code", FAULTS)
 def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, doctor: Doctor) -> None:

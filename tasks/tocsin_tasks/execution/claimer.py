@@ -151,7 +151,7 @@ class Claimer:
         )
         await self._read_targets([*taken, *offered])
         batch = self._admit(offered)
-        self._throttle.batch_size = len(batch)
+        self._throttle.batch_size, self._lines_size = len(batch), self._lines.size
         if batch:
             # Shielded: a committed claim must start its attempt even if this loop is cancelled.
             self._claiming = asyncio.create_task(self._claim(batch))

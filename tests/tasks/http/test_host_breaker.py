@@ -58,7 +58,7 @@ def test_run_that_meets_an_open_breaker_is_returned_without_an_attempt(monkeypat
 
     async def main() -> list:
         runner = HttpRunner(Settings(http_allow=LOOPBACK), on_limit=limits.__setitem__)
-        attempts = [begun(attempt({"http": {"url": f"http://{host}/"}})) for _ in range(TRIPS + 1)]
+        attempts = [begun(attempt({"http": {"url": f"http://{host}/"}}, number=1)) for _ in range(TRIPS + 1)]
         try:
             return [conclude(each.claimed, await runner.run(each)) for each in attempts]
         finally:

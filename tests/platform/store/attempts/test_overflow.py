@@ -7,10 +7,10 @@ from uuid import uuid4
 
 import pytest
 
-from tests.guards.job_fields import TASKS
+from tests.guards.job_fields import REQUIRED
 from tests.platform.store.calls import as_worker
 from tocsin.ids import RunKey
-from tocsin.model.tasks.task_kinds import admission_target
+from tocsin.model.tasks.task_kinds import JOB_KINDS, admission_target
 from tocsin.store.attempts import overflow, reaping
 from tocsin.store.attempts.overflow import Line, Message
 
@@ -62,7 +62,7 @@ def test_stored_message_does_not_count_as_lost(call, table):
 
 
 def test_database_and_worker_agree_on_the_target_of_each_kind(call, table):
-    tasks = [*({kind: task} for kind, task in TASKS.items()), {"activity": {"name": "shop.charge"}}]
+    tasks = [*({kind: REQUIRED[f"task.{kind}"]} for kind in JOB_KINDS), {"activity": {"name": "shop.charge"}}]
     tasks.append({"kubernetes": {"cronJob": "nightly"}})
     keys = [table.run(table.job()) for _ in tasks]
     for key, task in zip(keys, tasks, strict=True):
