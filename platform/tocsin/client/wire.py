@@ -341,7 +341,7 @@ class Patience:
         return pause
 
     def _next(self, least: float) -> float | None:
-        pause = max(least, self._pause * random.uniform(0.5, 1.0))
+        pause = least + self._pause * random.uniform(0.5, 1.0)
         self._pause = min(2 * self._pause, _LONGEST_PAUSE)
         return pause if monotonic() + pause < self._end else None
 

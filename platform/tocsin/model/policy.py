@@ -127,12 +127,12 @@ def decide_retry(
 ) -> Retry | None:
     """Return a retry, or None when the run has failed permanently.
 
-    `elapsed` is the time in seconds since the first attempt began. A `Retry-After` of the target is honoured, up to
-    RETRY_AFTER_CAP, when it is longer than the backoff.
+    `elapsed` is the time in seconds since the first attempt began. The backoff begins after the target's
+    `Retry-After`, so that its jitter spreads the runs that received the same header.
     """
     delay = backoff(policy, attempt, draw)
     if failure.retry_after is not None:
-        delay = max(delay, min(failure.retry_after, RETRY_AFTER_CAP))
+        delay += min(failure.retry_after, RETRY_AFTER_CAP)
     return (
         Retry(delay=delay) if may_retry(policy, attempt, failure, elapsed + delay.total_seconds()) else None
     )

@@ -6,6 +6,7 @@ once more when the timeout has passed.
 
 from __future__ import annotations
 
+import random
 from collections.abc import Mapping
 from datetime import timedelta
 from urllib.parse import quote
@@ -73,8 +74,9 @@ def _reported_outcome(polling: Polling, response: Response) -> Outcome | None:
 
 
 def _poll_later(attempt: Attempt, poll: Poll, response: Response) -> Poll:
-    """Poll after the interval or the longer delay that the target asks for, but not after the timeout."""
-    retry_after = min(parse_retry_after(response.retry_after) or poll.delay, RETRY_AFTER_CAP)
+    """Poll after the interval and after the delay that the target asks for, but not after the timeout."""
+    retry_after = min(parse_retry_after(response.retry_after) or timedelta(0), RETRY_AFTER_CAP)
+    retry_after += poll.delay * random.random()  # spreads the runs that received the same header
     time_left = timedelta(seconds=max(0.0, attempt.deadline - clock.monotonic()))
     return replace(poll, delay=min(max(poll.delay, retry_after), time_left), http_status=response.status)
 

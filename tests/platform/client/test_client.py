@@ -13,7 +13,7 @@ from tests.support.api import Api
 from tests.support.node_and_worker import World
 from tests.support.run_rows import ended
 from tocsin.client import Client, RefusedError
-from tocsin.client.wire import reply_of
+from tocsin.client.wire import Patience, reply_of
 from tocsin.ids import parse_run_id
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Ending
@@ -181,3 +181,10 @@ def test_schedule_takes_a_datetime(client: Client) -> None:
     assert client.create_job(job).next_run_at == first
     assert client.update_job("once", {"schedule": {"at": second}}).next_run_at == second
     assert client.apply([job]).updated == 1
+
+
+def test_clients_with_the_same_retry_after_wait_for_different_times() -> None:
+    error = RefusedError(429, {"code": "too_many_requests"}, "GET /jobs", {"retry-after": "20"})
+    pauses = {Patience(3600).after_refusal(error) for _ in range(3)}
+    assert len(pauses) > 1
+    assert all(20 <= pause < 21 for pause in pauses)

@@ -117,16 +117,15 @@ def test_full_jitter_stays_between_zero_and_the_backoff(attempt: int, draw: floa
     assert timedelta(0) <= backoff(full, attempt, draw) <= backoff(POLICY, attempt, draw)
 
 
-def test_retry_after_is_honoured_up_to_its_cap() -> None:
-    def delay(after: timedelta) -> timedelta:
+def test_backoff_with_its_jitter_begins_after_retry_after() -> None:
+    def delay(after: timedelta, draw: float) -> timedelta:
         failure = Failure(reason=Reason.HTTP_STATUS, http_status=429, retry_after=after)
-        retry = decide_retry(POLICY, 1, failure, 0.5)
+        retry = decide_retry(RetryPolicy(), 1, failure, draw)
         assert retry is not None
         return retry.delay
 
-    assert delay(timedelta(seconds=2)) == timedelta(seconds=10), "never sooner than the backoff"
-    assert delay(timedelta(seconds=90)) == timedelta(seconds=90)
-    assert delay(timedelta(days=9)) == RETRY_AFTER_CAP
+    assert [delay(timedelta(seconds=20), draw).total_seconds() for draw in (0, 0.5, 0.9)] == [20, 25, 29]
+    assert delay(timedelta(days=9), 0.5) == RETRY_AFTER_CAP + timedelta(seconds=5)
 
 
 @pytest.mark.parametrize(

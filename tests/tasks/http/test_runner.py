@@ -190,9 +190,12 @@ def test_retry_after_comes_back(receiver: Receiver) -> None:
     assert outcome.failure.retry_after == timedelta(seconds=7)
 
 
-def test_polled_target_sets_the_next_poll_time(receiver: Receiver) -> None:
+def test_polled_target_sets_the_earliest_poll_time(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("random.random", lambda: 0.5)
     task = {"url": f"{receiver.url}/ok", "completion": "poll", "poll": {"interval": "10s"}}
-    for seconds, delay in ((30, 30), (3, 10), (3600, 60)):  # the last one would be after the timeout
+    for seconds, delay in ((30, 35), (3, 10), (3600, 60)):  # the last one would be after the timeout
         url, began = f"{receiver.url}/retry-after?seconds={seconds}", monotonic()
         outcome = call(replace(claimed(task, timeout=60), poll_url=url))
         assert isinstance(outcome, Poll)
