@@ -3,7 +3,8 @@
 Only the scalars of JSON are converted: `true`, `false`, decimal numbers without leading zeros, and `null`, `~` or an
 empty value. Everything else is text, including `yes`, `on`, `010`, `2:30` and `2026-03-08`. Duplicate keys, tags and
 merge keys are errors, but the rest of the document is still parsed. Anchors and aliases are supported. The module
-uses PyYAML's parser, but not its resolver and constructor.
+uses PyYAML's parser, but not its resolver and constructor. JSON has a parser of its own, because PyYAML rejects or
+changes valid JSON: tabs, long keys, and characters such as U+007F and U+0085.
 
 Limits: DEPTH levels, and VALUES values per file after expanding aliases, so that a small file cannot expand into a
 large one.
@@ -12,6 +13,7 @@ large one.
 from __future__ import annotations
 
 import codecs
+import json
 import math
 import re
 import shlex
@@ -38,9 +40,11 @@ _LIBYAML_LENGTH = 20_000  # characters, from which the faster libyaml is tried f
 _QUOTED_LENGTH = 200  # characters of a line that a fix repeats; the search in it is not linear
 Scalar = str | int | float | bool | None
 Value = Scalar | list["Value"] | dict[str, "Value"]
-_INTEGER = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,30})")
+_INTEGER = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,299})")  # as many digits as the API accepts
 _FLOAT = re.compile(r"[-+]?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]{1,3})?")
 _DOCUMENT = re.compile(r"^(?=---(?:\s|$))", re.MULTILINE)  # never inside a value (YAML 1.2, 9.1.2)
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|[\w.+-]++|[][{}\n]')
+_SURROGATE = re.compile("[\ud800-\udfff]")
 # A key with a value that starts with a special character of YAML, up to a comment or the next key in braces.
 _UNQUOTED = re.compile(r"""([\w.-]+): +([*@%`][^"\\]*?) *(?:$| #|\}|, *[\w.-]+:)""")
 _KEYWORDS: dict[str, Scalar] = {
@@ -89,6 +93,20 @@ class Document:
     faults: list[YamlError] = field(default_factory=list)
     floats: dict[str, str] = field(default_factory=dict)  # as they are written, by JSON pointer
 
+    def split(self) -> list[Document]:
+        """Return a document for each item of a list, otherwise this document. The items share its errors."""
+        if not isinstance(self.value, list):
+            return [self]
+        items = [Document(item, faults=self.faults) for item in self.value]
+        for pointer, place in self.places.items():
+            if pointer != "#":
+                index, slash, inner_pointer = pointer.removeprefix("#/").partition("/")
+                item, item_pointer = items[int(index)], f"#{slash}{inner_pointer}"
+                item.places[item_pointer] = place
+                if pointer in self.floats:
+                    item.floats[item_pointer] = self.floats[pointer]
+        return items
+
 
 def decode(raw: bytes, name: str) -> str:
     """Decode UTF-8 or UTF-16. Raises YamlError with the probable encoding of the file `name`."""
@@ -133,10 +151,14 @@ def read_all(text: str) -> tuple[list[Document], list[YamlError]]:
 
 def _read(text: str, line_offset: int) -> tuple[list[Document], YamlError | None]:
     """Parse the documents up to the first fatal error. `line_offset` is the number of lines before the text."""
-    if len(text) > _LIBYAML_LENGTH and (parsed := _read_with_libyaml(text, line_offset)) is not None:
+    if _is_json(text):
+        events = _json_events(text, line_offset)
+    elif len(text) > _LIBYAML_LENGTH and (parsed := _read_with_libyaml(text, line_offset)) is not None:
         return parsed, None
+    else:
+        events = iter(yaml.parse(text, Loader=yaml.SafeLoader))
     documents: list[Document] = []
-    builder = _Builder(iter(yaml.parse(text, Loader=yaml.SafeLoader)), line_offset)
+    builder = _Builder(events, line_offset)
     try:
         for root in builder.documents():
             document = _finish(root, builder.faults)
@@ -151,6 +173,46 @@ def _read(text: str, line_offset: int) -> tuple[list[Document], YamlError | None
         fix = "remove the character, or write it as an escape in double quotes"
         return documents, YamlError(Place(line, 1), "YAML does not allow this character", fix)
     return documents, None
+
+
+def _is_json(text: str) -> bool:
+    """Return whether every document of a text is JSON."""
+    try:
+        for part in filter(None, _DOCUMENT.split(text)):
+            json.loads(part.removeprefix("---"))
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _json_events(text: str, line_offset: int) -> Iterator[Event]:
+    """Yield the parser events of valid JSON documents. Raises YamlError for NaN and Infinity."""
+    line = line_start = 0
+    if not text.startswith("---"):
+        yield DocumentStartEvent()
+    for match in _JSON_TOKEN.finditer(text):
+        token = match[0]
+        mark = yaml.Mark("", match.start(), line, match.start() - line_start, None, 0)
+        match token:
+            case "\n":
+                line, line_start = line + 1, match.end()
+            case "---":
+                yield DocumentStartEvent()
+            case "{":
+                yield MappingStartEvent(None, None, True, mark)
+            case "[":
+                yield SequenceStartEvent(None, None, True, mark)
+            case "}":
+                yield MappingEndEvent()
+            case "]":
+                yield SequenceEndEvent()
+            case "NaN" | "Infinity" | "-Infinity":
+                place = Place(line_offset + line + 1, mark.column + 1)
+                raise YamlError(place, f"{token} is not valid JSON", "write null, or put it in quotes")
+            case _ if token.startswith('"'):
+                yield ScalarEvent(None, None, (False, True), json.loads(token), mark)
+            case _:
+                yield ScalarEvent(None, None, (True, False), token, mark)
 
 
 def _read_with_libyaml(text: str, line_offset: int) -> list[Document] | None:
@@ -207,9 +269,10 @@ class _Builder:
             self._fault(place, f"the tag {event.tag} is not supported", "remove the tag")
         node = Node(place)
         if isinstance(event, ScalarEvent):
-            node.text = event.value
-            node.scalar = plain(event.value) if event.implicit[0] else event.value
-            self._check_value(place, node.scalar)
+            node.text = self._text(event)
+            node.scalar = plain(node.text) if event.implicit[0] else node.text
+            if isinstance(node.scalar, float) and math.isinf(node.scalar):
+                self._fault(place, "the number is too large", "put it in quotes if you mean text")
         elif isinstance(event, SequenceStartEvent):
             self._sequence(node, depth)
         else:
@@ -220,12 +283,18 @@ class _Builder:
             self._anchors[event.anchor] = node
         return node
 
-    def _check_value(self, place: Place, value: Scalar) -> None:
-        """Report values that the server never accepts."""
-        if isinstance(value, str) and "\0" in value:
-            self._fault(place, "a text contains the character U+0000", "remove it from the text")
-        elif isinstance(value, float) and math.isinf(value):
-            self._fault(place, "the number is too large", "put it in quotes if you mean text")
+    def _text(self, event: ScalarEvent) -> str:
+        """Return the text with its surrogate pairs joined, and report characters that the server never accepts."""
+        text: str = event.value
+        if "\0" in text:
+            self._fault(self._place(event), "a text contains the character U+0000", "remove it from the text")
+        if not _SURROGATE.search(text):
+            return text
+        code_units = text.encode("utf-16-le", "surrogatepass")
+        if half := _SURROGATE.search(code_units.decode("utf-16-le", "surrogatepass")):
+            problem = f"a text contains U+{ord(half[0]):X}, half of a surrogate pair"
+            self._fault(self._place(event), problem, "remove it from the text")
+        return code_units.decode("utf-16-le", "replace")
 
     def _aliased(self, event: AliasEvent, place: Place) -> Node:
         if event.anchor not in self._anchors:
@@ -246,8 +315,7 @@ class _Builder:
             place = self._place(event)
             if not isinstance(event, ScalarEvent):
                 raise YamlError(place, "a key is not text", "write the key as plain text")
-            key = event.value
-            self._check_value(place, key)
+            key = self._text(event)
             value = self._node(next(self._events), depth + 1)
             node.size += value.size
             if key == "<<" and event.implicit[0]:

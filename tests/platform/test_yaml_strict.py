@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+from typing import Any
+
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tocsin.yaml_strict import Place, YamlError, read
@@ -20,6 +23,7 @@ from tocsin_cli.views.emit import yaml_documents
         (".5", ".5"), (".inf", ".inf"), (".nan", ".nan"), ("'10'", "10"), ('"true"', "true"),
         ("2026-03-08", "2026-03-08"), ("2026-03-08T02:30:00", "2026-03-08T02:30:00"),
         ("30 2 * * *", "30 2 * * *"), ('"*/5 * * * *"', "*/5 * * * *"), ("=", "="),
+        (r'"\ud83c\udf89"', "\N{PARTY POPPER}"),
     ],
 )  # fmt: skip
 def test_scalars(text: str, value: object) -> None:
@@ -54,6 +58,10 @@ def test_key_stays_text() -> None:
         ("a: b: c\n", (1, 5), "mapping values are not allowed here", "quote"),
         ("? [1]\n: 2\n", (1, 3), "a key is not text", "plain text"),
         ("a: 1\nb: \x07\n", (2, 1), "YAML does not allow this character", "remove"),
+        ('a: "\\ud83c"', (1, 4), "U+D83C, half of a surrogate pair", "remove"),
+        ('{\n\t"\\udf89": 1}', (2, 2), "U+DF89, half of a surrogate pair", "remove"),
+        ('{"a": 1,\n\t"a": 2}', (2, 2), "duplicate key a (first on line 1)", "remove one"),
+        ('a: 1\n---\n{\n\t"a": NaN}', (4, 7), "NaN is not valid JSON", "null"),
         ("[" * 70 + "]" * 70, (1, 65), "more than 63 levels", "nesting"),
     ],
 )
@@ -92,6 +100,27 @@ _json = st.recursive(
 @given(st.dictionaries(st.text(_characters, min_size=1, max_size=6), _json, min_size=1, max_size=4))
 def test_written_yaml_reads_back_equal(document: dict[str, object]) -> None:
     assert [parsed.value for parsed in read(yaml_documents([document]))] == [document]
+
+
+_texts = st.text(_characters | st.sampled_from('"\\ \t\n\x7f\x85\u2028\ufeff\uffff\U0001f389'), max_size=8)
+_numbers = st.integers() | st.floats(allow_nan=False, allow_infinity=False)
+_dumps_options = st.fixed_dictionaries(
+    {
+        "ensure_ascii": st.booleans(),
+        "indent": st.sampled_from([None, 0, 2, "\t"]),
+        "separators": st.sampled_from([None, (",", ":"), (" ,", "\n:\t")]),
+    }
+)
+
+
+@given(st.dictionaries(_texts, _texts | _numbers | _json, max_size=4), _dumps_options)
+@example({"k" * 2000: [1e-07, 1e22, -0.0, 10**40], "<<": "---"}, {})
+@example({"a": "b \x85 c \u2028 d"}, {"ensure_ascii": False})
+def test_json_reads_as_with_json_loads(document: dict[str, object], options: dict[str, Any]) -> None:
+    text = json.dumps(document, **options)
+    for count in (1, 2):
+        values = [parsed.value for parsed in read("\n---\n".join([text] * count))]
+        assert repr(values) == repr([json.loads(text)] * count)
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,8 @@
 
 A directory is searched recursively for `*.tocsin.yaml` and `*.tocsin.yml`, sorted by name and without hidden
 directories such as `.git`. A document with the single key `defaults` sets default values for the following jobs in
-the same file. All errors are collected, so that one run of `lint` reports all of them.
+the same file. The items of a list count as documents. All errors are collected, so that one run of `lint` reports all
+of them.
 
 Environment variables are written as `${env:NAME}`. References to secrets, `${secret:NAME}`, are not replaced here but
 by the worker. A doubled dollar sign escapes a reference: `$${env:X}` is the text `${env:X}`. Only text values are
@@ -254,11 +255,12 @@ def _jobs_of(
     name: str, text: str, environment: Mapping[str, str], findings: list[Finding]
 ) -> Iterator[JobFile]:
     documents, unreadable = read_all(text)
-    findings += [_yaml_finding(name, fault) for fault in unreadable]
+    faults = chain(unreadable, *(document.faults for document in documents))
+    findings += [_yaml_finding(name, fault) for fault in faults]
+    documents = [item for document in documents for item in document.split()]
     defaults: Value = {}
     defaults_document = None
     for document in documents:
-        findings += [_yaml_finding(name, fault) for fault in document.faults]
         if isinstance(document.value, dict) and set(document.value) == {"defaults"}:
             defaults, defaults_document = document.value["defaults"], document
             if defaults and (document is documents[-1] or not isinstance(defaults, dict)):

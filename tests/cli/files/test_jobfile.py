@@ -46,7 +46,7 @@ def write(directory: Path, text: str, name: str = "jobs.tocsin.yaml") -> str:
         (GOOD + "tier: fast\n", "4:1 #/tier: "),
         (GOOD + "timeout: 1m\ntimeoutSec: 60\n", "5:1 #/timeoutSec: timeout and timeoutSec are both set"),
         (GOOD.replace("https://x.example/", "/x"), "3:15 #/task/http/url: the URL is not an absolute http"),
-        ("- a\n- b\n", "1:1 #: a job must be a mapping"),
+        ("- a\n- b\n", "2:3 #: a job must be a mapping"),
         (
             GOOD.replace("{every: 5m}", "\n  cron: */5 * * * *"),
             '3:10 #: an unquoted * starts an alias. Put it in quotes: cron: "*/5 * * * *"',
@@ -110,6 +110,21 @@ def test_findings_are_reported_together_and_machine_readable(tmp_path: Path, cli
     findings = json.loads(cli("lint", "-f", path, "-o", "json").out)
     assert [(item["line"], item["pointer"]) for item in findings] == [(2, "#/task/http/url"), (3, "#/tier")]
     assert all(item["fix"] and item["file"] == path for item in findings)
+
+
+def test_items_of_a_json_list_are_read_like_documents(tmp_path: Path) -> None:
+    task = {"http": {"url": "https://x.example/", "json": [0.5]}}
+    items = [
+        {"defaults": {"owner": "ann"}},
+        {"name": "a", "task": task},
+        {"tier": "x", "name": "b", "task": task},
+    ]
+    text = json.dumps(items, indent="\t").replace("0.5", "0.12345678901234567890123")
+    loaded = load([write(tmp_path, text)])
+    assert [(entry.name, entry.job.owner) for entry in loaded.jobs] == [("a", "ann")]
+    assert [warning.pointer for warning in loaded.jobs[0].number_warnings] == ["#/task/http/json/0"]
+    line = text.splitlines().index('\t\t"tier": "x",') + 1
+    assert [(finding.place.line, finding.pointer) for finding in loaded.findings] == [(line, "#/tier")]
 
 
 MANY = """\
@@ -403,7 +418,7 @@ def test_edit_from_a_file_keeps_the_pause_and_the_set(tmp_path: Path, api: ApiSt
         ("workflow: {name: a.b, args: [1.10]}", "#/task/workflow/args/0: warning: the number 1.10 becomes 1.1."),
         ("workflow: {name: a.b, kwargs: {commit: 7795e08}}", "7795e08 becomes 779500000000.0"),
         ("celery: {name: a.b, args: [1.123456789012345678]}", "becomes 1.1234567890123457"),
-        (f"http: {{url: 'https://x.example/', json: [{'1' * 32}]}}", "becomes 1.1111111111111112e+31"),
+        (f"http: {{url: 'https://x.example/', json: [{'1' * 301}]}}", "e+300"),
         ("celery: {name: a.b, args: [1.10]}", None),
         ("workflow: {name: a.b, args: ['1.10', 1.5, 2.0, 7, 1.0e-07, 1e-07, 0.00001]}", None),
     ],
