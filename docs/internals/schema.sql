@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0070. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0072. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -553,6 +553,7 @@ CREATE TABLE backfills (
     live timestamptz[] NOT NULL DEFAULT '{}'::timestamp with time zone[],  -- keys of its unfinished runs
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     ended_at timestamptz,
+    cancelled integer NOT NULL DEFAULT 0,
     PRIMARY KEY (partition_id, backfill_id)
 );
 -- For store/backfills/records.py (create); store/backfills/steps.py (OPEN); store/concurrency/sql.py (HELD);

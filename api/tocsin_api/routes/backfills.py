@@ -95,6 +95,7 @@ class BackfillOut(Out):
     total: int = Field(description="Number of scheduled times to run.")
     succeeded: int
     failed: int
+    cancelled: int = Field(description="Number of its runs that were cancelled.")
     running: int = Field(description="Number of its unfinished runs.")
     estimate_sec: float | None = Field(
         description="Expected remaining time; null if no run has succeeded lately."
@@ -347,8 +348,8 @@ def _plan_view(plan: _Plan, missing: dict[datetime, list[str]]) -> Json:
     return serialize(
         BackfillOut, request, backfill_id=None, job_id=format_job_id(plan.job.job_id), job_name=plan.job.name,
         state=None, reason=None, from_=request.start, to=request.end, max=request.most, succeeded=0, failed=0,
-        running=0, estimate_sec=_estimate(request.total, request.most, plan.typical, plan.job), created_at=None,
-        ended_at=None, outcomes=dict(plan.selection.outcomes), times=times,
+        cancelled=0, running=0, estimate_sec=_estimate(request.total, request.most, plan.typical, plan.job),
+        created_at=None, ended_at=None, outcomes=dict(plan.selection.outcomes), times=times,
     )  # fmt: skip
 
 
@@ -369,7 +370,7 @@ def _estimate(count: int, concurrency: int, typical: timedelta | None, job: Job 
 
 
 def _view(row: Any, typical: timedelta | None = None, job: Job | None = None) -> Json:
-    remaining = 0 if row.ended_at else max(row.total - row.succeeded - row.failed, 0)
+    remaining = 0 if row.ended_at else max(row.total - row.succeeded - row.failed - row.cancelled, 0)
     return serialize(
         BackfillOut, row, backfill_id=format_backfill_id(row.backfill_id), job_id=format_job_id(row.job_id),
         from_=row.from_at, to=row.to_at, max=row.most, running=len(row.live),

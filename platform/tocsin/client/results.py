@@ -100,6 +100,7 @@ class Backfill(_Result):
     total: int
     succeeded: int
     failed: int
+    cancelled: int = 0
     running: int
     estimate_sec: float | None = None
     outcomes: dict[str, int] | None = None

@@ -178,7 +178,9 @@ def test_after_a_cancellation_nothing_of_it_runs(world: World) -> None:
     assert (world.step(), world.finish_all(job)) == (0, [])
     rows = world.api.rows("SELECT status, count(*) FROM runs GROUP BY 1 ORDER BY 1")
     assert rows == [("cancelled", 3), ("succeeded", 3)]
-    assert get(world, backfill)["endedAt"] is not None
+    ended = get(world, backfill)
+    assert (ended["succeeded"], ended["failed"], ended["cancelled"]) == (3, 0, 3)
+    assert ended["endedAt"] is not None
     problem(world.api.http.post(f"{path}/resume"), 409, "backfill_final")
     start(world, job, times)  # the range is free again
     assert [item["state"] for item in world.api.http.get("/backfills").json()["items"]] == [

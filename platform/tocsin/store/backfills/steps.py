@@ -41,7 +41,7 @@ ORDER BY row_number() OVER (PARTITION BY namespace ORDER BY backfill_id), backfi
 
 # Index: backfills_pkey. A step that another connection is making, or a change by a user, is not waited for.
 LOCK = """
-SELECT job_id, spec_id, from_at, to_at, again, most, total, state, reason, cursor, succeeded, failed,
+SELECT job_id, spec_id, from_at, to_at, again, most, total, state, reason, cursor, succeeded, failed, cancelled,
        failures_in_row AS failures, live
 FROM backfills WHERE partition_id = %s AND backfill_id = %s AND ended_at IS NULL FOR UPDATE SKIP LOCKED
 """
@@ -87,7 +87,7 @@ SELECT EXISTS (
 # Index: backfills_pkey.
 MOVE = """
 UPDATE backfills SET state = %(state)s, reason = %(reason)s, cursor = %(cursor)s, succeeded = %(succeeded)s,
-       failed = %(failed)s, failures_in_row = %(failures)s, live = %(live)s,
+       failed = %(failed)s, cancelled = %(cancelled)s, failures_in_row = %(failures)s, live = %(live)s,
        ended_at = CASE WHEN %(ended)s THEN %(now)s::timestamptz END
 WHERE partition_id = %(partition)s AND backfill_id = %(id)s
 """
@@ -119,6 +119,7 @@ class _Backfill:
     cursor: datetime
     succeeded: int
     failed: int
+    cancelled: int
     failures: int  # in a row
     live: list[datetime]
 
@@ -182,7 +183,8 @@ def step(
 
 def _is_complete(backfill: _Backfill) -> bool:
     """Return whether no time is left. After too many failures no step moves the cursor to the end of the range."""
-    has_run_all = backfill.failures >= FAILURES and backfill.succeeded + backfill.failed >= backfill.total
+    ended_runs = backfill.succeeded + backfill.failed + backfill.cancelled
+    has_run_all = backfill.failures >= FAILURES and ended_runs >= backfill.total
     return backfill.cursor >= backfill.to_at or has_run_all
 
 
@@ -205,6 +207,8 @@ def _count_ended(conn: Connection, backfill: _Backfill) -> None:
         if row.status == RunStatus.SUCCEEDED:
             backfill.succeeded += 1
             backfill.failures = 0
+        elif row.status == RunStatus.CANCELLED:
+            backfill.cancelled += 1
         else:
             backfill.failed += 1
             backfill.failures += row.status == RunStatus.FAILED
@@ -269,6 +273,7 @@ def _store(conn: Connection, partition: int, backfill_id: UUID, backfill: _Backf
         {
             "partition": partition, "id": backfill_id, "state": backfill.state, "reason": backfill.reason,
             "cursor": backfill.cursor, "succeeded": backfill.succeeded, "failed": backfill.failed,
-            "failures": backfill.failures, "live": backfill.live, "ended": ended, "now": now,
+            "cancelled": backfill.cancelled, "failures": backfill.failures, "live": backfill.live, "ended": ended,
+            "now": now,
         },
     )  # fmt: skip

@@ -565,6 +565,7 @@ backfills = Table(
     ),  # keys of its unfinished runs
     Column("created_at", Instant, nullable=False, server_default=NOW),
     Column("ended_at", Instant),
+    Column("cancelled", Integer, nullable=False, server_default=text("0")),
     PrimaryKeyConstraint("partition_id", "backfill_id"),
     Index("backfills_open", "partition_id", "backfill_id", postgresql_where=text("ended_at IS NULL")),
     Index("backfills_team", "namespace", "backfill_id"),
