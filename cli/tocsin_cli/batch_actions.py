@@ -123,6 +123,38 @@ def check_count(noun: str, count: int, expect: int | None) -> None:
         )
 
 
+def check_selection(kind: str, names: Sequence[str], selection: Mapping[str, Any]) -> None:
+    """Raise Failure (2) unless the items are selected either by name or by options."""
+    if bool(names) == bool(selection):
+        detail = "given both by name and by options" if names else "not selected"
+        raise usage(f"{kind} are {detail}", f"pass names of {kind}, or options such as --label team=billing")
+
+
+def counted_names(names: Sequence[str], noun: str) -> str:
+    """Return the number of items with the first names, such as `2 jobs (a, b)`."""
+    more = f" and {len(names) - _MAX_NAMED_ITEMS} more" if len(names) > _MAX_NAMED_ITEMS else ""
+    return f"{counted(len(names), noun)} ({', '.join(map(clean, names[:_MAX_NAMED_ITEMS]))}{more})"
+
+
+def active_jobs(client: Client, selection: Mapping[str, Any], expect: int | None) -> list[str]:
+    """Return the names of the matching jobs that are not paused, and report the paused ones. Raises Failure."""
+    jobs = list(client.items("/jobs", _MAX_ITEMS, **selection))
+    _note_pauses([job for job in jobs if job["paused"]], "left out, already paused")
+    names = [job["name"] for job in jobs if not job["paused"]]
+    check_count("job", len(names), expect)
+    return names
+
+
+def _note_pauses(jobs: Sequence[Mapping[str, Any]], prefix: str) -> None:
+    """Print a line for each reason for which the jobs are paused; the rarest is last, next to the question."""
+    names_by_reason: dict[str | None, list[str]] = {}
+    for job in jobs:
+        names_by_reason.setdefault(job.get("pauseReason"), []).append(job["name"])
+    for reason, names in sorted(names_by_reason.items(), key=lambda group: -len(group[1])):
+        explanation = f'for "{clean(reason)}"' if reason else "without a reason"
+        note(f"{prefix} {explanation}: {counted_names(names, 'job')}")
+
+
 def apply_action(
     client: Client,
     kind: Literal["jobs", "runs", "workflows"],
@@ -137,13 +169,13 @@ def apply_action(
     output: Format | None = None,
 ) -> int:
     """Apply an action to the named or matching items, and return the exit code. Raises Failure."""
-    if bool(names) == bool(selection):
-        detail = "given both by name and by options" if names else "not selected"
-        raise usage(f"{kind} are {detail}", f"pass names of {kind}, or options such as --label team=billing")
+    check_selection(kind, names, selection)
     noun = kind.removesuffix("s")
     ids = list(dict.fromkeys(map(client.run_id, names) if kind != "jobs" else names))
     titles: dict[str, str] = {}
-    if selection:
+    if selection and (kind, action) == ("jobs", "pause"):
+        ids = active_jobs(client, selection, expect)
+    elif selection:
         key = "name" if kind == "jobs" else "runId"
         items = list(client.items(f"/{kind}", _MAX_ITEMS, **selection))
         if kind == "workflows":  # oldest first: a parent would otherwise continue with the end of its child
@@ -151,15 +183,16 @@ def apply_action(
         ids = [item[key] for item in items]
         titles = {item[key]: item["workflowId"] for item in items if kind == "workflows"}
         check_count(noun, len(ids), expect)
-        if not ids:
-            note(f"no {kind} match")
-            emit_result({"done": 0, "refused": []}, output, name="done")
-            return ExitCode.OK
+        if (kind, action) == ("jobs", "resume"):
+            _note_pauses(items, "paused")
+    if not ids:
+        note(f"no {kind} match")
+        emit_result({"done": 0, "refused": []}, output, name="done")
+        return ExitCode.OK
     question = None
     if (selection and expect is None) or action == "delete":
-        more = f" and {len(ids) - _MAX_NAMED_ITEMS} more" if len(ids) > _MAX_NAMED_ITEMS else ""
-        named = ", ".join(clean(titles.get(name) or shown_run_id(name)) for name in ids[:_MAX_NAMED_ITEMS])
-        question = f"{action.removesuffix('-now').capitalize()} {counted(len(ids), noun)} ({named}{more})?"
+        named = counted_names([titles.get(name) or shown_run_id(name) for name in ids], noun)
+        question = f"{action.removesuffix('-now').capitalize()} {named}?"
     if action == "retry":
         is_confirmed = confirm_retry(client, ids, question, yes=yes)
     else:

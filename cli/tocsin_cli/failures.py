@@ -50,6 +50,7 @@ class Failure(Exception):
         fix: str,
         where: str = "",
         problems: Sequence[str] = (),
+        problem_codes: Sequence[str] = (),
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -58,6 +59,7 @@ class Failure(Exception):
         self.fix = fix
         self.where = where
         self.problems = tuple(problems)
+        self.problem_codes = frozenset(problem_codes)
 
     def rename(self, flags: Mapping[str, str]) -> None:
         """Replace the pointers of the problems with flags; a flag also stands for the fields below its pointer."""
@@ -117,6 +119,7 @@ def from_problem(status: int, document: object, where: str) -> Failure:
         fix=fix,
         where=where,
         problems=problems,
+        problem_codes=[str(item.get("code")) for item in items],
     )
 
 

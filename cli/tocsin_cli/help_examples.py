@@ -60,6 +60,7 @@ tocsin schedule explain "30 2 * * 1-5" --tz Europe/Berlin
 tocsin calendar --from yesterday --missed
 tocsin backfill start nightly-close --from 2027-03-01 --to 2027-03-07 --wait
 tocsin backfill start nightly-close --from 2027-03-01 --again failed --dry-run
+tocsin backfill start --label team=billing --from yesterday --again failed
 tocsin backfill list nightly-close
 tocsin report --owner billing --at-least 99.5%
 tocsin apply jobs/ --dry-run

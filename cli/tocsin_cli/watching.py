@@ -69,28 +69,39 @@ def _explain(client: Client, path: str, reported_fixes: set[str]) -> None:
                 note(clean(f"{cause['detail']} {cause['fix']}"))
 
 
-def follow_backfill(client: Client, backfill: dict[str, Any], *, timeout: float | None) -> dict[str, Any]:
-    """Show progress until a backfill has ended, and return it. Raises Failure (8) after `timeout` seconds."""
-    backfill_id = backfill["backfillId"]
+def follow_backfills(
+    client: Client, backfills: list[dict[str, Any]], *, timeout: float | None
+) -> list[dict[str, Any]]:
+    """Show progress until the backfills have ended, and return them. Raises Failure (8) after `timeout` seconds."""
     start = last_response = monotonic()
-    progress, wait = Progress(backfill["total"], "runs ended", min_logged=1), _FIRST_WAIT
-    while backfill["state"] in ("running", "paused"):
-        if timeout is not None and monotonic() - start + wait > timeout:
-            raise Failure(
-                f"the backfill has not ended within {span(timeout)}; it is {backfill['state']}",
-                exit_code=ExitCode.TIMEOUT,
-                code="still_running",
-                fix=f"see its progress with `tocsin backfill get {backfill_id}`, or use a longer --timeout",
-            )
-        time.sleep(wait)
-        wait = min(wait * 1.5, _MAX_WAIT)
-        if latest := _poll(client, f"/backfills/{backfill_id}", lost_for=monotonic() - last_response):
-            if latest["state"] == "paused" != backfill["state"]:
-                note(f"the backfill is paused; continue it with `tocsin backfill resume {backfill_id}`")
-            backfill, last_response = latest, monotonic()
-            progress.add(backfill["succeeded"] + backfill["failed"] - progress.count)
+    progress = Progress(sum(backfill["total"] for backfill in backfills), "runs ended", min_logged=1)
+    ended, wait = [], _FIRST_WAIT
+    for started in backfills:
+        backfill, backfill_id = started, started["backfillId"]
+        while True:
+            if latest := _poll(client, f"/backfills/{backfill_id}", lost_for=monotonic() - last_response):
+                if latest["state"] == "paused" != backfill["state"]:
+                    note(f"the backfill is paused; continue it with `tocsin backfill resume {backfill_id}`")
+                progress.add(_ended_runs(latest) - _ended_runs(backfill))
+                backfill, last_response = latest, monotonic()
+            if backfill["state"] not in ("running", "paused"):
+                break
+            if timeout is not None and monotonic() - start + wait > timeout:
+                raise Failure(
+                    f"the backfill has not ended within {span(timeout)}; it is {backfill['state']}",
+                    exit_code=ExitCode.TIMEOUT,
+                    code="still_running",
+                    fix=f"see its progress with `tocsin backfill get {backfill_id}`, or use a longer --timeout",
+                )
+            time.sleep(wait)
+            wait = min(wait * 1.5, _MAX_WAIT)
+        ended.append(backfill)
     progress.close()
-    return backfill
+    return ended
+
+
+def _ended_runs(backfill: dict[str, Any]) -> int:
+    return sum(backfill.get(outcome, 0) for outcome in ("succeeded", "failed", "cancelled"))
 
 
 def _unreported_failures(run: dict[str, Any], reported_attempt: int) -> list[dict[str, Any]]:

@@ -35,10 +35,46 @@ def test_chosen_jobs_are_paused_in_parts(api: ApiStub, cli: Cli) -> None:
         "job-249: job 'job-249' not found; leave it out",
         "paused: 249 of 250 jobs",
     ]
-    assert "paused=false" in api.sent("GET")[0].query
     bodies = [request.body for request in api.sent("POST")]
     assert [name for body in bodies for name in body["jobs"]] == names
     assert {(body["action"], body["reason"]) for body in bodies} == {("pause", "audit")}
+
+
+def test_reasons_of_earlier_pauses_are_shown(api: ApiStub, cli: Cli) -> None:
+    reasons = {"a": "charges twice", "b": "migration", "c": "migration", "d": None}
+    paused = [job(name=name, paused=True, pauseReason=reason) for name, reason in reasons.items()]
+    api.answer("GET", "/jobs", 200, {"items": paused, "nextCursor": None})
+    api.answer("GET", "/jobs", 200, {"items": [paused[0], job(name="e")], "nextCursor": None})
+    unconfirmed = cli("job", "resume", "--label", "team=billing", api=api)
+    assert (unconfirmed.code, api.sent("POST")) == (2, [])
+    assert unconfirmed.err.splitlines()[:3] == [
+        'paused for "migration": 2 jobs (b, c)',
+        'paused for "charges twice": 1 job (a)',
+        "paused without a reason: 1 job (d)",
+    ]
+    api.answer("POST", "/jobs/batch", 200, {"done": 1, "refused": []})
+    result = cli("job", "pause", "--label", "team=billing", "--reason", "audit", "--yes", api=api)
+    assert result.err == 'left out, already paused for "charges twice": 1 job (a)\npaused: 1 job\n'
+    assert api.sent("POST")[0].body["jobs"] == ["e"]
+    api.answer("POST", "/jobs/name:a/pause", 200, paused[0])
+    assert "the new reason is not stored" in cli("job", "pause", "a", "--reason", "audit", api=api).err
+
+
+@pytest.mark.parametrize(("outcome", "code"), [("succeeded", 0), ("failed", 1), ("cancelled", 1)])
+def test_wait_reports_each_backfill(api: ApiStub, cli: Cli, outcome: str, code: int) -> None:
+    for name, ended_as in (("a", outcome), ("b", "succeeded")):
+        backfill = {
+            "backfillId": name, "jobName": name, "state": "running", "again": "none", "total": 1, "succeeded": 0,
+            "failed": 0, "cancelled": 0, "estimateSec": None, "outcomes": {"never": 1}, "times": [],
+        }  # fmt: skip
+        api.answer("POST", f"/jobs/name:{name}/backfills?dryRun=true", 200, backfill)
+        api.answer("POST", f"/jobs/name:{name}/backfills", 201, backfill)
+        api.answer("GET", f"/backfills/{name}", 200, backfill | {"state": "ended", ended_as: 1})
+    result = cli("backfill", "start", "a", "b", "--from", "yesterday", "--wait", api=api)
+    assert (result.code, result.out) == (code, "a\nb\n")
+    first, second = result.err.splitlines()[-2:]
+    assert f"1 {outcome}" in first
+    assert second == "b ended: 1 succeeded, 0 failed"
 
 
 @pytest.mark.slow
@@ -52,7 +88,7 @@ def test_batch_needs_a_confirmation_with_the_right_count(api: ApiStub, cli: Cli)
     assert cli("job", "pause", "a", "--owner", "x", api=api).code == 2
     assert api.sent("POST") == []
     api.answer("POST", "/jobs/batch", 200, {"done": 2, "refused": []})
-    assert cli("job", "resume", "--name", "*", "--expect", "2", api=api).err == "resumed: 2 jobs\n"
+    assert cli("job", "resume", "--name", "*", "--expect", "2", api=api).err.endswith("resumed: 2 jobs\n")
     cli("job", "pause", "a", "b", "a", api=api)
     assert api.sent("POST")[-1].body["jobs"] == ["a", "b"]
 

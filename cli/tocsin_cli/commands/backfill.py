@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Annotated, Any
 
 import typer
 
+from tocsin_cli import batch_actions
 from tocsin_cli.client import Client, job_path
 from tocsin_cli.exits import ExitCode
-from tocsin_cli.failures import naming_flags, note, usage
+from tocsin_cli.failures import Failure, naming_flags, note, usage
 from tocsin_cli.options import (
     Format,
-    JobArgument,
     JobOption,
     Limit,
     OptionalJob,
@@ -23,23 +25,28 @@ from tocsin_cli.options import (
     Time,
     TimeMode,
     Timeout,
+    Yes,
     command_group,
     job_of,
+    option_group,
     seconds_of,
 )
+from tocsin_cli.terminal import confirm
 from tocsin_cli.views.counts import counted
 from tocsin_cli.views.emit import Columns, Table, emit, emit_result, table_of
 from tocsin_cli.views.times import Clock, span
-from tocsin_cli.watching import follow_backfill
+from tocsin_cli.watching import follow_backfills
 
 app = command_group("Run scheduled times of the past that never ran, or repeat them.")
 BackfillArgument = Annotated[str, typer.Argument(metavar="BACKFILL", help="ID of a backfill.")]
 _ORDER = ("never", "failed", "cancelled", "skipped", "succeeded")
+_TABLES = (Format.TABLE, Format.WIDE)
 
 
 @app.command("start")
+@option_group("selection", batch_actions.job_filter)
 def start_backfill(
-    job: JobArgument,
+    job: batch_actions.Jobs = None,
     start: Annotated[
         str | None,
         typer.Option("--from", metavar="TIME", help="First scheduled time, or a date for a whole local day."),
@@ -59,46 +66,146 @@ def start_backfill(
             help="Run only missing times (none), also failed ones, or all.",
         ),
     ] = "none",
-    concurrency: Annotated[int, typer.Option("--max", min=1, max=100, help="Maximum concurrent runs.")] = 5,
+    concurrency: Annotated[
+        int, typer.Option("--max", min=1, max=100, help="Maximum concurrent runs of each job.")
+    ] = 5,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
     wait: Annotated[
         bool, typer.Option("--wait", help="Show progress until the end; exit code 1 unless all runs succeed.")
     ] = False,
     timeout: Timeout = None,
-    _yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Accepted for scripts; this command never asks.")
-    ] = False,
+    *,
+    selection: dict[str, Any],
+    expect: batch_actions.Expect = None,
+    yes: Yes = False,
     output: Output = Format.TABLE,
     server: Server = None,
 ) -> int:
-    """Start a backfill. Times without an offset are in the job's time zone."""
-    seconds = seconds_of(timeout)
+    """Start a backfill for each job. Times without an offset are in the job's time zone."""
+    seconds, names = seconds_of(timeout), list(dict.fromkeys(job or ()))
+    batch_actions.check_selection("jobs", names, selection)
     if (start is None) == (at is None) or (at and end):
         raise usage("the range is missing, or given twice", "use either --from and --to, or --at")
     body = {"from": start or at, "to": end, "again": again, "max": concurrency}
     flags = {"#/from": "--at" if at else "--from", "#/to": "--at" if at else "--to" if end else "--from"}
-    with Client(server) as client, naming_flags(flags | {"#/again": "--again"}):
-        path = f"{job_path(job)}/backfills"
-        if dry_run:
-            backfill = client.send("POST", path, body=body, params={"dryRun": "true"}).body
+    is_single = len(names) == 1
+    with Client(server) as client:
+        request = _Request(client, body, flags | {"#/again": "--again"}, is_table=output in _TABLES)
+        if is_single:
+            backfills = [request.send(names[0], dry_run=dry_run)]
+            if output in _TABLES:
+                _show_plan(backfills[0], dry_run=dry_run)
         else:
-            backfill = client.post(path, body)
-        is_table = output in (Format.TABLE, Format.WIDE)
-        if is_table:
-            _show_plan(backfill, dry_run=dry_run)
-        is_awaited = wait and backfill["backfillId"]
-        if is_awaited:
-            backfill = follow_backfill(client, backfill, timeout=seconds)
-            note(f"{backfill['state']}: {backfill['succeeded']} succeeded, {backfill['failed']} failed")
-    if not is_table:
-        emit([backfill], output, name="backfillId", single=True)
-    return ExitCode.NO if is_awaited and (backfill["failed"] or backfill["state"] != "ended") else ExitCode.OK
+            backfills = request.plan_all(names or batch_actions.active_jobs(client, selection, expect))
+            if not dry_run:
+                if backfills and selection and expect is None and not confirm(_question(backfills), yes=yes):
+                    return ExitCode.NO
+                backfills = request.start_all(backfills)
+        has_succeeded = True
+        if wait and not dry_run:
+            backfills = follow_backfills(client, backfills, timeout=seconds)
+            has_succeeded = _report_outcomes(backfills, is_single=is_single)
+    if output not in _TABLES:
+        emit(backfills, output, name="backfillId", single=is_single)
+    return ExitCode.OK if has_succeeded and not request.refusals else ExitCode.NO
+
+
+class _Request:
+    """Request for a backfill of the same range, for one job or for several. `flags` is by pointer."""
+
+    def __init__(
+        self, client: Client, body: dict[str, Any], flags: dict[str, str], *, is_table: bool
+    ) -> None:
+        self._client, self._body, self._flags, self._is_table = client, body, flags, is_table
+        self.refusals: dict[str, Failure] = {}  # by job
+
+    def send(self, job: str, *, dry_run: bool) -> Any:
+        """Return the started backfill of a job, or its plan. Raises Failure."""
+        params = {"dryRun": "true"} if dry_run else None
+        with naming_flags(self._flags):
+            return self._client.send(
+                "POST", f"{job_path(job)}/backfills", body=self._body, params=params
+            ).body
+
+    def plan_all(self, jobs: list[str]) -> list[dict[str, Any]]:
+        """Show what would run, and return the plans that have runs. Raises Failure if there are only refusals."""
+        plans = []
+        for job in jobs:
+            with self._collecting_refusal(job):
+                plan = self.send(job, dry_run=True)
+                note(f"{job}: {_summary(plan)}")
+                _warn_about_upstream(plan, dry_run=True)
+                plans.append(plan)
+        if self.refusals and not plans:
+            raise next(iter(self.refusals.values()))
+        for job in self.refusals:
+            self._note_refusal(job)
+        _note_left_out(plans)
+        if not (plans := [plan for plan in plans if plan["total"]]):
+            note("nothing to run" if jobs else "no jobs match")
+        return plans
+
+    def start_all(self, plans: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Start the planned backfills, and return those that the server has accepted."""
+        backfills = []
+        for job in (plan["jobName"] for plan in plans):
+            with self._collecting_refusal(job):
+                backfills.append(self.send(job, dry_run=False))
+            if job in self.refusals:
+                self._note_refusal(job)
+            elif self._is_table:
+                print(backfills[-1]["backfillId"], flush=True)
+        if plans:
+            note(f"started: {counted(len(backfills), 'backfill')}")
+        return backfills
+
+    @contextmanager
+    def _collecting_refusal(self, job: str) -> Iterator[None]:
+        """Record the failure of one job, unless the other jobs would fail for the same cause."""
+        try:
+            yield
+        except Failure as failure:
+            if failure.exit_code is ExitCode.AUTH or failure.code in ("unreachable", "timeout"):
+                raise
+            if failure.problem_codes & {"no_schedule", "no_time"}:
+                note(f"{job}: no scheduled time in this range")
+            else:
+                self.refusals[job] = failure
+
+    def _note_refusal(self, job: str) -> None:
+        failure = self.refusals[job]
+        note(f"{job}: {'; '.join(failure.problems) or failure.message}; {failure.fix}")
+
+
+def _question(plans: list[dict[str, Any]]) -> str:
+    jobs = batch_actions.counted_names([plan["jobName"] for plan in plans], "job")
+    return f"Start {counted(sum(plan['total'] for plan in plans), 'run')} of {jobs}?"
+
+
+def _report_outcomes(backfills: list[dict[str, Any]], *, is_single: bool) -> bool:
+    """Print how each backfill has ended, and return whether all runs have succeeded."""
+    for backfill in backfills:
+        job = "" if is_single else f"{backfill['jobName']} "
+        cancelled = f", {backfill['cancelled']} cancelled" if backfill.get("cancelled") else ""
+        note(
+            f"{job}{backfill['state']}: {backfill['succeeded']} succeeded, {backfill['failed']} failed{cancelled}"
+        )
+    return not any(item["failed"] or item.get("cancelled") or item["state"] != "ended" for item in backfills)
 
 
 def _show_plan(backfill: dict[str, Any], *, dry_run: bool) -> None:
     if backfill["backfillId"]:
         print(backfill["backfillId"], flush=True)
     note(_summary(backfill))
+    _warn_about_upstream(backfill, dry_run=dry_run)
+    _note_left_out([backfill])
+    if dry_run:
+        for time in backfill["times"]:
+            columns = (time["localTime"], time["nominalTime"], time["status"] or "never ran")
+            print("  ".join((*columns, *time.get("missingUpstream", ()))))
+
+
+def _warn_about_upstream(backfill: dict[str, Any], *, dry_run: bool) -> None:
     if lacking := [time for time in backfill["times"] if time.get("missingUpstream")]:
         first = f"{lacking[0]['localTime']}: {lacking[0]['missingUpstream'][0]}"
         listed = len(backfill["times"])
@@ -111,12 +218,11 @@ def _show_plan(backfill: dict[str, Any], *, dry_run: bool) -> None:
             else "backfill those jobs, then repeat this with --again all"
         )
         note(f"warning: upstream runs are missing for {share} ({first}); {fix}")
-    if backfill["again"] == "none" and backfill["outcomes"].keys() & {"failed", "cancelled"}:
+
+
+def _note_left_out(plans: list[dict[str, Any]]) -> None:
+    if any(plan["again"] == "none" and plan["outcomes"].keys() & {"failed", "cancelled"} for plan in plans):
         note("failed and cancelled times are left out; add --again failed to run them")
-    if dry_run:
-        for time in backfill["times"]:
-            columns = (time["localTime"], time["nominalTime"], time["status"] or "never ran")
-            print("  ".join((*columns, *time.get("missingUpstream", ()))))
 
 
 def _summary(backfill: dict[str, Any]) -> str:
@@ -207,6 +313,7 @@ def _check_id(backfill: str) -> str:
 def _table(clock: Clock) -> Table:
     columns: Columns = {
         "BACKFILL": "backfillId", "JOB": "jobName", "STATE": "state", "DONE": "succeeded", "FAILED": "failed",
-        "RUNNING": "running", "TOTAL": "total", "STARTED": clock.column("createdAt"), "REASON": "reason",
+        "CANCELLED": "cancelled", "RUNNING": "running", "TOTAL": "total", "STARTED": clock.column("createdAt"),
+        "REASON": "reason",
     }  # fmt: skip
     return table_of(columns)

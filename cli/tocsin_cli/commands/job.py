@@ -163,11 +163,13 @@ def _set_paused(
         if len(names) == 1 and not selection:
             changed = client.post(f"{job_path(names[0])}/{action}", {"reason": reason} if reason else {})
             note(f"{action}d {names[0]}")
+            if reason and changed["pauseReason"] != reason:
+                note("the job was already paused, so the new reason is not stored")
             warn_about_runs(changed)
             if output:
                 show([changed], client, output, TimeMode.RELATIVE, single=True)
             return 0
-        matching = selection and selection | {"paused": str(action == "resume").lower()}
+        matching = selection | {"paused": "true"} if selection and action == "resume" else selection
         return batch_actions.apply_action(
             client, "jobs", action, names, matching, reason=reason, expect=expect, yes=yes, output=output
         )

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.combined.deployment import Deployment, deployed
+from tests.e2e.combined.terminal import Terminal
 from tests.support.databases import Databases
 
 
@@ -23,3 +24,9 @@ def tocsin(shared_deployment: Deployment) -> Deployment:
     shared_deployment.has_lead = False
     shared_deployment.reset()
     return shared_deployment
+
+
+@pytest.fixture
+def terminal(tocsin: Deployment, capsys: pytest.CaptureFixture[str]) -> Iterator[Terminal]:
+    with Terminal(tocsin, capsys) as relay:
+        yield relay

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.combined.deployment import HOUR, START, Deployment
+from tests.e2e.combined.terminal import Terminal
 from tocsin.store.backfills import steps
 
 LAST = START - HOUR
@@ -86,3 +87,34 @@ def test_backfilled_times_are_no_longer_missed(tocsin: Deployment) -> None:
         tocsin.settle()
         calendar = tocsin.request("GET", "/occurrences", **{"from": START.isoformat()})
         assert [gap["count"] for gap in calendar["missed"]] == counts
+
+
+def test_label_backfills_each_active_job_that_has_a_time(tocsin: Deployment, terminal: Terminal) -> None:
+    billing = {"labels": {"team": "billing"}}
+    for name in ("close", "export", "unsafe"):
+        tocsin.job(name, "0 3 * * *", **billing)
+    tocsin.job("yearly", "0 3 1 1 *", **billing)
+    tocsin.job("other", "0 3 * * *")
+    terminal.type("job pause unsafe --reason duplicates")
+    command = "backfill start --label team=billing --from 2027-02-20"
+    assert "Start 2 runs of 2 jobs" in terminal.type(command, 2)
+    terminal.type(f"{command} --expect 2", 5)
+    assert terminal.type(f"{command} --to 2028-01-01 --yes", 7).count("is in the future") == 1
+    assert terminal.type(f"{command} --dry-run").count("To run: 1.") == 2
+    assert states(tocsin) == []
+    printed = terminal.type(f"{command} --expect 3")
+    assert 'left out, already paused for "duplicates": 1 job (unsafe)' in printed
+    assert "yearly: no scheduled time in this range" in printed
+    backfills = tocsin.request("GET", "/backfills")["items"]
+    assert {item["jobName"]: item["succeeded"] for item in backfills} == {"close": 1, "export": 1}
+    assert "nothing to run" in terminal.type(command)
+
+
+def test_refused_backfill_does_not_stop_those_of_other_jobs(tocsin: Deployment, terminal: Terminal) -> None:
+    tocsin.job("busy", "0 * * * *", "hang")
+    tocsin.job("close", "0 3 * * *")
+    terminal.type("backfill start busy --from 2027-02-20")
+    printed = terminal.type("backfill start unknown busy close --from 2027-02-20", 1)
+    assert "unknown: job 'unknown' not found" in printed
+    assert "covers part of this range" in printed
+    assert tocsin.statuses("close") == ["succeeded"]
