@@ -183,35 +183,36 @@ CREATE TABLE runs (
     delivery jsonb,  -- last reported state; see `model/delivery.py`
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
--- For store/schema/kept_runs.py (LATE, _IN_RETENTION).
+-- For store/runs/lateness.py (_LATE_INDEX_GAP, _older); store/schema/kept_runs.py (LATE, _IN_RETENTION).
 CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) > '01:00:00'::interval;
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (LOST, EXPIRED); store/cluster/state.py (_RUNS);
--- store/concurrency/sql.py (_IS_STOPPING); store/runs/backlog.py (ACTIVE); store/runs/recent.py (_INDEXED);
--- store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py
--- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/workflows/release_needs.py (_MOVED_ACTIVITIES);
--- celery_beat/django_state.py (_UNSENT).
+-- store/concurrency/sql.py (_IS_STOPPING); store/runs/backlog.py (ACTIVE); store/runs/lateness.py (_active);
+-- store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
+-- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES);
+-- store/workflows/release_needs.py (_MOVED_ACTIVITIES); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
 -- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
 -- (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py (earlier_runs);
 -- store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py (FIRE_IDLE);
 -- store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
--- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py
--- (_UNCOPIED).
+-- For store/runs/lateness.py (_recent, _sample); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py
+-- (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
 -- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED, RECENTLY_QUEUED); store/backfills/steps.py
 -- (CONTENDED); store/cluster/state.py (_RUNS); store/run_sql/stuck.py (queued_runs_sql, _BUSY_PARTITIONS,
--- workflows_sql); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/recent.py (_INDEXED); store/runs/summary.py;
--- store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py
--- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND);
--- store/workflows/waits.py (_PENDING); celery_beat/django_state.py (_UNSENT).
+-- workflows_sql); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/lateness.py (_active); store/runs/recent.py
+-- (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
+-- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py
+-- (UNPUBLISHED, BEHIND); store/workflows/waits.py (_PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
 -- store/shards/async_connections.py (_SESSION).
 CREATE INDEX runs_recent ON runs USING brin (scheduled_at) WITH (pages_per_range='32', autosummarize='true');
--- For store/runs/recent.py (_INDEXED).
+-- For store/runs/lateness.py (_recent, _sample); store/runs/recent.py (_INDEXED).
 CREATE INDEX runs_succeeded ON runs (scheduled_at, job_id) WHERE lower(status) = 'succeeded';
--- For store/runs/recent.py (_INDEXED); store/schema/kept_runs.py (_RESETTABLE).
+-- For store/runs/lateness.py (_recent, _sample); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py
+-- (_RESETTABLE).
 CREATE INDEX runs_unusual ON runs (scheduled_at, job_id) WHERE status = ANY (ARRAY['failed', 'cancelled', 'skipped']);
 -- For store/run_sql/stuck.py (workflows_sql, notify); store/schema/live_runs.py (WORKFLOW_STATE_SQL);
 -- store/workflows/listing.py (WorkflowFilter, _Search); store/workflows/listing_sql.py (of_state);

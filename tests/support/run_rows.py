@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
 from typing import Any
+
+import psycopg
 
 from tests.support.api import Api
 from tests.support.run_states import STATE_COLUMNS, set_status, state_values
@@ -33,3 +36,20 @@ def ended(api: Api, **columns: Any) -> str:
         [*columns.values()],
     )
     return run
+
+
+def late_run(
+    db: psycopg.Connection[Any], name: str, due_at: datetime, wait: timedelta | None, **columns: Any
+) -> None:
+    """Write a run that succeeded after this wait, or without one is still queued, and backdate its job."""
+    end = None if wait is None else due_at + wait
+    row = {
+        "scheduled_at": due_at, "created_at": due_at, "fired_at": due_at, "started_at": end, "finished_at": end,
+        "status": "queued" if end is None else "succeeded", "origin": "schedule", **columns,
+    }  # fmt: skip
+    db.execute(
+        "WITH job AS (UPDATE jobs SET created_at = now() - interval '1 day' WHERE name = %s RETURNING *)"
+        f" INSERT INTO runs (partition_id, job_id, job_version, tier, task_kind, {', '.join(row)})"
+        f" SELECT partition_id, job_id, 1, tier, task_kind, {', '.join(['%s'] * len(row))} FROM job",
+        (name, *row.values()),
+    )

@@ -248,7 +248,7 @@ def _select_rows(
     if run_filter.is_held or (run_filter.statuses and HELD.issuperset(run_filter.statuses)):
         job_criteria = recent.job_conditions(conn, job_filter, partitions)
         criteria = [*job_criteria, *reading.conditions(run_filter, live_runs)]
-        return conn.execute(_held(conn, job_filter.namespace, criteria, columns, limit)).all()
+        return conn.execute(select_held(conn, job_filter.namespace, criteria, columns, limit)).all()
     return recent.rows(conn, job_filter, run_filter, columns, limit, partitions=partitions)
 
 
@@ -285,12 +285,14 @@ def delayed_by_team(conn: Connection, partitions: list[int] | None, before: date
         (run.status != RunStatus.QUEUED) | (run.fired_at < before) | is_unbegun,
         *reading.conditions(RunFilter(before=before, is_held=True), live_runs),
     ]
-    held = _held(conn, None, criteria, lambda _: [jobs.c.namespace], MAX_COUNTED_RUNS).subquery()
+    held = select_held(conn, None, criteria, lambda _: [jobs.c.namespace], MAX_COUNTED_RUNS).subquery()
     counts = conn.execute(select(held.c.namespace, func.count().label("runs")).group_by(held.c.namespace))
     return Counter({row.namespace: row.runs for row in counts})
 
 
-def _held(conn: Connection, namespace: str | None, criteria: list[Any], columns: Columns, limit: int) -> Any:
+def select_held(
+    conn: Connection, namespace: str | None, criteria: list[Any], columns: Columns, limit: int
+) -> Any:
     """Return the query for runs that wait for a worker, an earlier run of their job, a limit or an upstream job."""
     prefix = f"{namespace}/" if namespace else ""
     limit_keys = [key for key in queue.limit_keys(driver(conn)) if key.startswith(prefix)]
