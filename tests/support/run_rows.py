@@ -9,6 +9,7 @@ import psycopg
 
 from tests.support.api import Api
 from tests.support.run_states import STATE_COLUMNS, set_status, state_values
+from tocsin.store.schema import days
 
 
 def run_of(api: Api, name: str, status: str, minutes: int, reason: str | None = None) -> None:
@@ -42,6 +43,7 @@ def late_run(
     db: psycopg.Connection[Any], name: str, due_at: datetime, wait: timedelta | None, **columns: Any
 ) -> None:
     """Write a run that succeeded after this wait, or without one is still queued, and backdate its job."""
+    days.ensure(db, [days.day_of(due_at)])
     end = None if wait is None else due_at + wait
     row = {
         "scheduled_at": due_at, "created_at": due_at, "fired_at": due_at, "started_at": end, "finished_at": end,

@@ -95,6 +95,8 @@ def test_lists_of_runs_span_all_days(
     by_day = get(api, "/runs/summary", by="day", status="failed", **{"from": LONG_AGO})["items"]
     assert {group["error"] for group in by_day} == {f"age {age}" for age in (*AGES, 390)}
     assert get(api, "/waits")["count"] == len(AGES)
+    api.db.execute("UPDATE jobs SET created_at = %s", (LONG_AGO,))
+    assert get(api, "/runs/lateness")["waiting"] == len(AGES)
     assert api.rows(backlog.ACTIVE) == [(len(AGES),)]
     assert [queued.runs for queued in backlog.queued(api.db).values()] == [len(AGES)]
 

@@ -36,15 +36,8 @@ from tocsin.store.jobs.listing import JobFilter
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE
 from tocsin.store.runs import reading, recent, summary
 from tocsin.store.runs.reading import RunFilter
-from tocsin.store.schema.tables import (
-    LATE_SQL,
-    PENDING_SQL,
-    SUCCEEDED_SQL,
-    UNUSUAL_SQL,
-    jobs,
-    live_runs,
-    runs,
-)
+from tocsin.store.schema.kept_runs import LATE_SQL
+from tocsin.store.schema.tables import PENDING_SQL, SUCCEEDED_SQL, UNUSUAL_SQL, jobs, live_runs, runs
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.merged_lists import MissingShard, newest_first
 
@@ -183,7 +176,7 @@ def _waits(
     )
     groups = select(*late_runs.c, func.count()).group_by(*late_runs.c)
     total = select(null(), null(), func.count()).select_from(run)
-    rows = conn.execute(union_all(groups, total)).all()
+    rows: Sequence[Any] = conn.execute(union_all(groups, total)).all()
     is_whole = all(count <= MAX_RUNS for due_second, _, count in rows if due_second is None)
     return [Wait(*row) for row in rows if row.due is not None], is_whole
 
