@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from tocsin_api.console import charts
+from tocsin_api.console import charts, lateness_chart
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
 from tocsin_api.console.page import Page, Routes
 from tocsin_api.console.workflow_list_page import WorkflowList
@@ -34,6 +34,7 @@ async def show(page: Page) -> Response:
         calendar=GetRequest("/occurrences", [("from", (page.clock.now - DAY).isoformat()), partial]),
         running=GetRequest("/runs", [("status", "running"), owner, rows, partial]),
         hours=charts.hours_request(page, DAY, owner),
+        lateness=GetRequest("/runs/lateness", [owner, partial]),
         findings=GetRequest("/findings"),
         teams=GetRequest("/teams", [partial]),
     )
@@ -51,6 +52,7 @@ async def show(page: Page) -> Response:
         "now.html", principal, **bodies, refused=list(refused.values()), owner=owner[1] or "", max_jobs=JOBS,
         max_causes=CAUSES, chart=charts.run_columns(page.clock, hours, {"owner": owner[1] or ""}),
         findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]), is_new_team=is_new_team,
+        lateness_chart=lateness_chart.build(page.clock, bodies["lateness"].get("items", [])),
         stuck_link=WorkflowList(page, {"tab": "stuck"}).link,
     )  # fmt: skip
 
