@@ -20,6 +20,7 @@ from tocsin_api.routes.delayed_tasks import DelayedQuery, DelayedSummaryQuery
 from tocsin_api.routes.explain_time import TimeQuery
 from tocsin_api.routes.job_search import JobSearchQuery
 from tocsin_api.routes.jobs import DeleteQuery, JobQuery
+from tocsin_api.routes.lateness import LatenessQuery
 from tocsin_api.routes.logs import LogQuery
 from tocsin_api.routes.run_search import EventQuery, RunSearchQuery, StreamQuery
 from tocsin_api.routes.run_summary import HoursQuery, SummaryQuery
@@ -100,6 +101,7 @@ REFUSED = [
     (BackfillQuery, "limit=0", "limit=1"),
     (HoursQuery, "hours=0", "hours=1"),
     (WaitsQuery, "limit=5", ""),
+    (LatenessQuery, "limit=5", ""),
     (CountQuery, "limit=5", ""),
     (ShortIdQuery, "shortId=" + "x" * 101, None),
     (PositionQuery, "after=-1", None),
