@@ -199,12 +199,13 @@ CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (stat
 -- For store/runs/lateness.py (_recent, _sample); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py
 -- (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED).
 CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRAY['scheduled', 'waiting']);
--- For store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED, RECENTLY_QUEUED); store/backfills/steps.py
--- (CONTENDED); store/cluster/state.py (_RUNS); store/run_sql/stuck.py (queued_runs_sql, _BUSY_PARTITIONS,
--- workflows_sql); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/lateness.py (_active); store/runs/recent.py
--- (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED);
--- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py
--- (UNPUBLISHED, BEHIND); store/workflows/waits.py (_PENDING); celery_beat/django_state.py (_UNSENT).
+-- For diagnosis/waiting_work.py (_AWAITED_TARGETS); store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED,
+-- RECENTLY_QUEUED); store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/run_sql/stuck.py
+-- (queued_runs_sql, _BUSY_PARTITIONS, workflows_sql); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/lateness.py
+-- (_active); store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
+-- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
+-- (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/waits.py (_PENDING);
+-- celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/runs/hourly.py (_matching);
 -- store/shards/async_connections.py (_SESSION).
@@ -614,6 +615,7 @@ CREATE TABLE workers (
     features text[],  -- that it can execute; NULL: older. See `store/cluster/features.py`
     release text,  -- of its workflows
     teams text[],  -- that it serves; see `model/served_teams.py`
+    slot_holders jsonb,  -- targets with the most slots; see `store/cluster/workers.py`
     PRIMARY KEY (worker_id)
 );
 
@@ -855,6 +857,22 @@ CREATE TABLE gate_queue (
 -- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
 -- store/runs/summary.py; store/runs/wait_causes.py (_SHARED).
 CREATE INDEX gate_queue_requested ON gate_queue (gate, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
+
+-- Messages of queued runs that a worker could not admit.
+CREATE TABLE overflow (
+    -- Without a partition: like a message of the broker, a row stays where it is when its run moves.
+    job_id uuid NOT NULL,
+    scheduled_at timestamptz NOT NULL,
+    attempt integer NOT NULL,
+    queue text NOT NULL,  -- of the broker
+    task_kind text NOT NULL,
+    target text NOT NULL,  -- that the run waits for; empty: it waits for any slot
+    added_at timestamptz NOT NULL,
+    taken_until timestamptz,  -- a worker is about to claim the run
+    PRIMARY KEY (job_id, scheduled_at)
+);
+-- For store/attempts/overflow.py (LINES, TAKE).
+CREATE INDEX overflow_lines ON overflow (queue, task_kind, target, added_at, scheduled_at);
 
 -- Runs that have a permit of a concurrency limit.
 CREATE TABLE permits (

@@ -24,6 +24,7 @@ AVERAGE, PEAK, DAYS, JOBS = 2_000, 50_000, 30, 10_000_000
 SMALL, MIDNIGHT = 300, 5_000  # load of a single company: runs per second, and runs due at midnight
 LOW, HIGH = 100, 500  # runs per second that `spread.py` measures
 SLOTS = Settings.model_fields["worker_slots"].default
+HOST_SHARE = 0.9 * 0.8  # of the slots: that of the tier `default`, and that of one target
 BUSY = 0.5  # target for the average CPU utilisation
 SHAPES = ("plain", "usual")
 ROLES = ("node", "postgres", "rabbitmq", "worker")
@@ -173,6 +174,7 @@ def _burst(values: dict[str, float]) -> str:
         _PEAK.format(
             peak=PEAK, midnight=MIDNIGHT, plain=plain, usual=usual, nodes=MODEST.nodes, workers=MODEST.workers,
             cores=MODEST.cores, brokers=MODEST.brokers, all=MODEST.all_cores, slots=SLOTS, seconds=seconds,
+            host_slots=round(SLOTS * HOST_SHARE),
         )
     ]  # fmt: skip
     for (shape, cost), cluster in product(by_shape.items(), CLUSTERS):
@@ -263,9 +265,9 @@ The figures in this section are simulated. Consider a small cluster with {all} c
 
 If {midnight:,} runs are due at midnight, this cluster starts 99% of them within {plain:.1f} s for plain jobs, or within {usual:.1f} s for usual jobs.
 
-**Slow calls** need worker slots rather than cores. A worker process runs {slots} calls concurrently (`TOCSIN_WORKER_SLOTS`).
-For a steady load, you need at least *runs per second × seconds per call ÷ {slots}* worker processes. To start a whole burst immediately, you need
-*runs in the burst ÷ {slots}* worker processes. The figures below assume that targets respond immediately.
+**Slow calls** need worker slots rather than cores. A worker process has {slots} slots (`TOCSIN_WORKER_SLOTS`), of which one host gets
+[up to {host_slots}](../reference/task-kinds.md#slots). For a steady load, you need at least *runs per second × seconds per call ÷ {host_slots}* worker processes. To start a whole burst immediately, you need
+*runs in the burst ÷ {host_slots}* worker processes. The figures below assume that targets respond immediately.
 
 A burst of {peak:,} runs needs {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual jobs, not counting its [preparation](scaling.md#bursts).
 To start the usual jobs within one second, you therefore need at least {seconds[1]:.0f} cores.

@@ -52,8 +52,8 @@ def _p99_during(targets: list[shapes.Target], seconds: float) -> float:
 
 
 def _count(client: Client, status: str) -> int:
-    summary = client.request("GET", f"/runs/summary?label=host%3Dhanging&status={status}")
-    return int(summary["count"])
+    summary = client.request("GET", "/runs/summary", params={"label": "host=hanging", "status": status})
+    return int(summary.body["count"])
 
 
 def measure(servers: stand.Stand, name: str, options: argparse.Namespace) -> list[Figure]:

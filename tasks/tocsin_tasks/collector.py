@@ -45,6 +45,6 @@ class WorkerMetrics(Collector):
         down = len(executor.hosts_down()) if executor is not None else 0
         yield GaugeMetricFamily(
             "tocsin_worker_hosts_down",
-            "Hosts that do not respond and are only called occasionally.",
+            "Hosts to which the last five connections have failed.",
             value=down,
         )

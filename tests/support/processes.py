@@ -24,7 +24,7 @@ from typing import IO, Literal, Self
 
 from tests.support import forks
 from tests.support.paths import APPS
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 
 Stream = Literal["stdout", "stderr"]
 _KEPT_LINES = 20_000
@@ -142,8 +142,9 @@ class Process:
             os.killpg(self.pid, number)
 
     def pause(self) -> None:
-        """SIGSTOP the whole group."""
+        """SIGSTOP the whole group, and wait for the effect: on a busy machine, other threads run on for a while."""
         self.signal_group(signal.SIGSTOP)
+        eventually(lambda: not self.running or self.is_paused, interval=0.001)
 
     def resume(self) -> None:
         """SIGCONT the whole group."""

@@ -57,9 +57,7 @@ class WorkerOut(Out):
         description="Runs in progress. Can exceed `slots`, since a result that waits to be stored may use no slot."
     )
     slot_holders: list[SlotHolderOut] = Field(description="Targets with the most slots, the largest first.")
-    hosts_down: list[str] = Field(
-        description="Hosts with an open circuit breaker, which the worker calls only occasionally."
-    )
+    hosts_down: list[str] = Field(description="Hosts to which the last five connections have failed.")
     version: str | None = Field(
         description="Version of tocsin; null for workers of releases that do not report it."
     )
