@@ -137,12 +137,18 @@ def test_messages_of_a_dead_worker_go_to_the_next_one(
     keys = [table.run(job, back=number) for number in range(4)]
     first = start_worker(broker_url, worker_slots=2, message_hold=600)
     publish = publisher(broker_url)
-    for key in keys:
+    for key in keys[:2]:
         publish(key)
     receiver.wait_for(count=2)
-    with make_app(Settings(broker_url=broker_url)).connection_for_write() as connection:
+    with (
+        make_app(Settings(broker_url=broker_url)).connection_for_write() as connection,
+        table.conn.transaction(),
+    ):
+        table.conn.execute("LOCK TABLE overflow")  # so the worker keeps the next messages
+        for key in keys[2:]:
+            publish(key)
         eventually(lambda: not depth(connection, "tocsin.default"))
-    first.kill()
+        first.kill()
     receiver.release()
     waiting = [key for key in keys if table.read(key) == "queued"]
     assert len(waiting) == 2

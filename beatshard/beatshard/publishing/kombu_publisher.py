@@ -1,18 +1,20 @@
 """Publish through kombu, for brokers without publisher confirms (the embedded Redis-compatible one).
 
-The transport's response to the write counts as the confirm. Slower than the AMQP path, but sufficient for one
-machine.
+The transport's response to the write counts as the confirm. On Redis, kombu only builds the messages, and one
+command writes all those of a queue.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any
 
 from kombu.connection import Connection
 from kombu.messaging import Producer
+from kombu.utils.json import dumps
 
 from beatshard.publishing.encoding import body, headers, queue_of, reply_to
 from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
@@ -23,11 +25,12 @@ from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.telemetry.liveness import note_progress
 
 log = logging.getLogger(__name__)
+_BATCH = 200  # messages
 _IDLE = 0.5  # seconds
 
 
 class KombuPublisher(ThreadedPublisher):
-    """Publisher with one connection that sends one message after another."""
+    """Publisher with one connection that sends one batch after another."""
 
     def __init__(self, urls: Sequence[str], *, spread: int = 1, settings: Settings | None = None) -> None:
         super().__init__()
@@ -37,6 +40,7 @@ class KombuPublisher(ThreadedPublisher):
         self._pending: deque[tuple[QueuedRun, PendingBatch]] = deque()
         self._connection: Any = None
         self._producer: Any = None
+        self._built: dict[str, list[str]] = defaultdict(list)  # messages for Redis, by key
 
     @property
     def connected(self) -> bool:
@@ -47,6 +51,8 @@ class KombuPublisher(ThreadedPublisher):
         self._connection = Connection(url, **topology.connection_arguments(self._settings, url))  # type: ignore[no-untyped-call]
         self._connection.connect()
         self._producer = Producer(self._connection.default_channel)  # type: ignore[no-untyped-call]
+        if url.startswith(topology.REDIS):
+            self._connection.default_channel._put = self._collect
         log.info("publisher_connected broker=%s", self._connection.as_uri())
 
     def _disconnect(self) -> None:
@@ -64,20 +70,32 @@ class KombuPublisher(ThreadedPublisher):
                 return
             self._pending.extend((run, pending) for run in pending[0].runs)
         while self._pending and not self._stopping.is_set():
-            run, pending = self._pending[0]
-            message_headers = headers(run)
-            self._producer.publish(
-                body(run),
-                routing_key=queue_of(run, self._spread),
-                headers=message_headers,
-                kwargsrepr=message_headers["kwargsrepr"],  # Celery also sends it as a property
-                correlation_id=run.run_id,
-                reply_to=reply_to(),
-                serializer="json",
-                delivery_mode=2,
-                priority=0,
-            )
-            crash_points.point("after-publish-before-confirm")
+            batch = list(islice(self._pending, _BATCH))
+            self._built.clear()
+            for run, _ in batch:
+                self._publish(run)
+            for key, messages in self._built.items():
+                with self._connection.default_channel.conn_or_acquire() as client:
+                    client.lpush(key, *messages)
+            for _ in batch:
+                crash_points.point("after-publish-before-confirm")
+                self._settle(self._pending.popleft()[1])
             note_progress()
-            self._pending.popleft()
-            self._settle(pending)
+
+    def _collect(self, queue: str, message: dict[str, Any], **_: Any) -> None:
+        key = self._connection.default_channel._q_for_pri(queue, 0)
+        self._built[key].append(dumps(message))  # type: ignore[no-untyped-call]
+
+    def _publish(self, run: QueuedRun) -> None:
+        message_headers = headers(run)
+        self._producer.publish(
+            body(run),
+            routing_key=queue_of(run, self._spread),
+            headers=message_headers,
+            kwargsrepr=message_headers["kwargsrepr"],  # Celery also sends it as a property
+            correlation_id=run.run_id,
+            reply_to=reply_to(),
+            serializer="json",
+            delivery_mode=2,
+            priority=0,
+        )

@@ -7,7 +7,7 @@ channel, so after a reconnect the acknowledgements for the old channels are drop
 messages again.
 
 `take` starts and stops the consumption of queues. This is applied before acknowledgements are sent, so that a message
-that a full worker returns is not delivered to the same worker again.
+that a cordoned worker returns is not delivered to the same worker again.
 
 Limit: at most as many acknowledgements wait as messages were delivered, which the prefetch count bounds.
 """
@@ -20,6 +20,7 @@ from enum import Enum
 from itertools import takewhile
 from typing import Any
 
+from tocsin_tasks.messages import redis_batches
 from tocsin_tasks.messages.frames import DirectMessage, corked
 
 logger = logging.getLogger(__name__)
@@ -118,6 +119,8 @@ class Acknowledgements:
     def _send_each(self) -> None:
         verdicts = dict(self._waiting.popleft() for _ in range(len(self._waiting)))
         newest = []
+        if getattr(self._channel, "ack_emulation", False):  # only Redis has this attribute
+            self._send_to_redis(verdicts)
         for unsettled in self._unsettled.values():
             settled_first = takewhile(verdicts.__contains__, unsettled)
             covered = [
@@ -131,6 +134,21 @@ class Acknowledgements:
             self._send(message, verdict)
         for message in newest:
             self._send(message, Verdict.ACK_UP_TO)
+
+    def _send_to_redis(self, verdicts: dict[Any, Verdict]) -> None:
+        """Send and remove the acks of the current channel."""
+        acked = [
+            m for m, verdict in verdicts.items() if verdict is Verdict.ACK and m.channel is self._channel
+        ]
+        for message in acked:
+            del verdicts[message]
+            self._unsettled[self._channel].pop(message, None)
+        try:
+            if acked:
+                redis_batches.acknowledge(self._channel, acked)
+        except Exception as error:  # see `_send`
+            self.dropped += len(acked)
+            logger.debug("acknowledgements_lost error=%r formerly=answers_not_sent", error)
 
     def _send(self, message: Any, verdict: Verdict) -> None:
         if message.channel not in self._unsettled:

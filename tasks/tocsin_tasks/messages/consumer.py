@@ -26,7 +26,7 @@ from celery.worker import state
 from celery.worker.consumer import Consumer
 
 from tocsin.config.queues import TASK_PREFIX, is_amqp
-from tocsin_tasks.messages import frames, strategy
+from tocsin_tasks.messages import frames, redis_batches, strategy
 from tocsin_tasks.messages.channels import ChannelConsumers
 from tocsin_tasks.messages.strategy import record_dead_message
 
@@ -119,6 +119,9 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
         """Schedule the periodic checks and the sending of task events."""
         self.app.acks.refusal = ""
         super().register_with_event_loop(hub)
+        if getattr(self.task_consumer.channel, "ack_emulation", False):  # only Redis has this attribute
+            consumer = self.task_consumer
+            consumer.on_message = redis_batches.with_backlog(consumer.on_message, consumer.accept)
         if self.event_dispatcher is not None:
             pause_while_blocked(self.event_dispatcher)
         hub.call_repeatedly(CHECK_SECONDS, self.check_consumers)
