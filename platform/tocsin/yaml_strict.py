@@ -182,7 +182,7 @@ def _is_json(text: str) -> bool:
             json.loads(part.removeprefix("---"))
     except (ValueError, RecursionError):
         return False
-    return True
+    return bool(text)
 
 
 def _json_events(text: str, line_offset: int) -> Iterator[Event]:

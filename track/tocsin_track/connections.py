@@ -68,11 +68,17 @@ def post(url: str, data: bytes, headers: dict[str, str]) -> tuple[int, bytes]:
 
 @cache
 def _tls_context() -> ssl.SSLContext:
-    return ssl.create_default_context()
+    """Return a context like that of `tocsin.security.tls`, which this package cannot import."""
+    context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 @cache
 def _proxy_opener(scheme: str, host: str) -> urllib.request.OpenerDirector | None:
     """Return an opener if the environment names a proxy for the host."""
     has_proxy = scheme in urllib.request.getproxies() and not urllib.request.proxy_bypass(host)
-    return urllib.request.build_opener(_NoRedirects) if has_proxy else None
+    if not has_proxy:
+        return None
+    return urllib.request.build_opener(_NoRedirects, urllib.request.HTTPSHandler(context=_tls_context()))

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.paths import ROOT
 from tocsin.security.tls import verifying_context
+from tocsin_tasks.celery_tasks import connections
 
 
 def test_strict_default_of_python_3_13_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -25,4 +26,19 @@ def test_no_other_module_makes_a_context() -> None:
         for root in ("platform", "tasks", "api", "beatshard", "cli")
         for path in (ROOT / root).rglob("*.py")
     ]
-    assert [path.name for path in sources if "create_default_context" in path.read_text()] == ["tls.py"]
+    assert [path.name for path in sources if "create_default_context" in path.read_text()] == [
+        "tls.py",
+        "connections.py",
+    ]
+
+
+def test_celery_hook_verifies_like_the_other_processes(monkeypatch) -> None:
+    create = ssl.create_default_context
+
+    def strict(**options):
+        context = create(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", strict)
+    assert connections._tls_context.__wrapped__().verify_flags == verifying_context().verify_flags

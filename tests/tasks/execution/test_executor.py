@@ -128,7 +128,7 @@ async def test_next_batch_is_claimed_while_the_previous_one_starts() -> None:
 async def test_attempt_that_is_stopped_before_its_start_is_not_executed(
     stop: Stop, endings: list[Ending]
 ) -> None:
-    async with Scene(slots=200).working() as scene:
+    async with Scene(slots=500).working() as scene:
         *others, last = scene.queue(200)
         await scene.until(lambda: scene.group.attempts.get(last.key))
         assert scene.path.claimer.has_backlog()

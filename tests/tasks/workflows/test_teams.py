@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import copy_context
 from unittest.mock import Mock
 
 import pytest
@@ -11,6 +12,7 @@ from tests.api.teams import OTHER_TEAM, colliding_name, other_team, start_workfl
 from tests.support.api import Api
 from tests.support.attempt import attempt
 from tocsin.config.settings import Settings
+from tocsin.workflows.activity_context import running
 from tocsin.workflows.errors import PermanentError
 from tocsin_tasks.workflows.activities import TeamMessenger
 from tocsin_tasks.workflows.local_activities import LocalActivities
@@ -21,9 +23,11 @@ def test_activity_reaches_only_the_workflows_of_its_team(api: Api, settings: Set
     with other_team(api, settings) as other:
         foreign_run, _ = (start_workflow(team, workflow_id) for team in (api, other))
     messenger = TeamMessenger(settings.shards, OTHER_TEAM, Mock(seal=lambda value: value))
+    context = copy_context()
+    context.run(running.set, Mock(info=Mock(run_id="run_1"), variants=[]))
     with pytest.raises(PermanentError, match="there is no workflow"):
-        messenger.cancel(foreign_run, "no longer needed")
-    messenger.signal(workflow_id, "paid", [], {})
+        context.run(messenger.cancel, foreign_run, "no longer needed")
+    context.run(messenger.signal, workflow_id, "paid", [], {})
     assert api.rows(
         "SELECT namespace FROM workflow_inbox JOIN jobs USING (job_id) WHERE kind = 'signal'"
     ) == [(OTHER_TEAM,)]

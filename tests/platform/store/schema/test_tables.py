@@ -20,6 +20,7 @@ from tocsin.store.shards import connect, engine_for, first_shard
 # Tables that are not about one job: they have no partition to lead with.
 GLOBAL = {
     "next_times",
+    "overflow",
     "specs",
     "partitions",
     "nodes",
@@ -51,6 +52,7 @@ def test_every_table_moves_with_its_partition_or_is_tied_to_a_database() -> None
         "delayed_stamp_revocations",
         "specs",
         "next_times",  # without them, runs only lose their lead
+        "overflow",  # messages, which a worker passes to the shard of their run
         "old_live_runs",  # the triggers of `runs` write it in each shard
     )
     places = [*(table.name for table in moves.FENCED), *first_shard.TABLES, *of_each_shard]
