@@ -26,7 +26,7 @@ _EXISTING = """
 SELECT namespace, name FROM unnest(%s::int2[], %s::text[], %s::text[]) AS k (partition_id, namespace, name)
 JOIN jobs USING (partition_id, namespace, name) WHERE deleted_at IS NULL
 """
-_WAIT_SECONDS = 10  # shorter waits for a slot are normal
+_WAIT_SECONDS = 30  # shorter waits for a slot are normal
 # Index: runs_queued, overflow_pkey. Cost: the queued runs.
 _AWAITED_TARGETS = f"""
 SELECT o.target, count(*) FROM live_runs r JOIN overflow o USING (job_id, scheduled_at, attempt)

@@ -16,7 +16,7 @@ import logging
 from collections import deque
 from collections.abc import Coroutine, Sequence
 from datetime import timedelta
-from itertools import islice
+from itertools import islice, takewhile
 from math import inf
 from typing import Any
 
@@ -217,11 +217,13 @@ class Claimer:
 
         Further messages of a run, and those of too many days, wait for the next round.
         """
-        admitted = self._lines.admit_waiting(self._batch) if self._lines else []
-        offered = offered[: self._batch - len(admitted)]
-        admitted += [delivery for delivery in offered if self._lines.admit(delivery)]
-        if offered:
-            decided = set(offered)
+        # A claim whose response was lost may have been committed, so its repetition has the first turn.
+        repeated = list(takewhile(lambda delivery: delivery.slot is not None, offered))
+        admitted = list(filter(self._lines.admit, repeated))
+        admitted += self._lines.admit_waiting(self._batch - len(admitted))
+        fresh = offered[len(repeated) :][: self._batch - len(admitted)]
+        admitted += filter(self._lines.admit, fresh)
+        if decided := {*repeated, *fresh}:
             self._waiting = deque(delivery for delivery in self._waiting if delivery not in decided)
         batch: dict[RunKey, Delivery] = {}
         postponed = [

@@ -55,7 +55,7 @@ class Delivery:
     attempt: int
     kind: str = ""  # of the task
     target: str = ""  # for admission; empty until it is read
-    slot: Any = None  # its `Slot`, from admission to the claim
+    slot: Any = None  # the `Slot` of its last admission
     notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
     arrived: float = field(default_factory=clock.monotonic)

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.tasks.execution.in_memory_worker import Run, Scene
+from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
@@ -86,6 +87,26 @@ async def test_no_more_attempts_run_than_there_are_slots() -> None:
     async with scene.working():
         await scene.ended(*scene.queue(20))
     assert scene.runner.most == 3
+
+
+@on_a_loop
+async def test_claim_whose_response_was_lost_is_repeated_before_waiting_runs_are_admitted() -> None:
+    scene = Scene(slots=1)
+    store, lost = scene.path.claimer._store, []
+    claim = store.claim
+
+    async def lose_first_response(*args: Any, **options: Any) -> Any:
+        claimed = await claim(*args, **options)
+        if not lost:
+            lost.append(claimed)
+            raise ShardUnavailableError("the connection was closed")
+        return claimed
+
+    store.claim = lose_first_response
+    async with scene.working():
+        first, second = scene.queue(2)
+        await scene.until(lambda: first.results or second.results)
+        assert (first.status, second.results) == (RunStatus.SUCCEEDED, [])
 
 
 @on_a_loop
