@@ -20,6 +20,7 @@ from tocsin_cli.views.emit import emit_result
 from tocsin_cli.views.tables import clean, shown_run_id
 
 BATCH_SIZE = 100  # items per request
+_ITEM_SECONDS = 1.0  # added to the timeout, because each item has a transaction of its own
 _MAX_NAMED_ITEMS = 5  # items named in messages
 _MAX_ITEMS = 1_000_000
 _PAST_TENSE = {
@@ -208,7 +209,9 @@ def _send_batches(
     path = "/workflow-actions" if kind == "workflows" else f"/{kind}/batch"
     for start in range(0, len(ids), BATCH_SIZE):
         batch = ids[start : start + BATCH_SIZE]
-        response = client.post(path, {"action": action, kind: batch, **fields})
+        response = client.post(
+            path, {"action": action, kind: batch, **fields}, waits=len(batch) * _ITEM_SECONDS
+        )
         processed += response["done"]
         refused += response["refused"]
         warn_about_runs(response, is_of_runs=kind == "runs")

@@ -112,9 +112,10 @@ class Client:
         """Send a GET and return the decoded body."""
         return self.send("GET", path, params=params).body
 
-    def post(self, path: str, body: object | None = None) -> Any:
-        """Send a POST with a new Idempotency-Key and return the decoded body."""
-        return self.send("POST", path, body=body).body
+    def post(self, path: str, body: object | None = None, *, waits: float = 0.0) -> Any:
+        """Send a POST with a new Idempotency-Key and return the decoded body. `waits` extends the timeout."""
+        with self._failures():
+            return self.api.request("POST", path, body, waits=waits).body
 
     def put(self, path: str, body: object) -> Any:
         """Send a PUT and return the decoded body."""
@@ -203,6 +204,8 @@ class Client:
             timed_out = error.code == "timeout"
             message = f"{self.url} {'did not respond in time' if timed_out else 'cannot be reached'}"
             fix = "start a server with `tocsin dev`, or set --server or TOCSIN_API_URL to yours"
+            if timed_out and not error.request.startswith("GET "):
+                fix = "the server may have made the change, or a part of it; check that, then repeat the command"
             if "WRONG_VERSION_NUMBER" in str(error) or "record layer" in str(error).lower():
                 fix = f"the server uses http: write {self.url.replace('https:', 'http:', 1)}"
         where = error.request if error.code == "not_tocsin" else f"{error.request}: {error}"

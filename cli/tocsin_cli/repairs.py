@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from tocsin.ids import parse_run_id
 from tocsin_cli.client import Client
-from tocsin_cli.failures import note
+from tocsin_cli.failures import Failure, note
 
 WAIT_SECONDS = 10  # for a repair that may fail again immediately
+MAX_PREVIEWS = 10  # of workflows that are repaired together
 
 
 def report(client: Client, workflow: str, run: dict[str, Any]) -> bool:
@@ -25,8 +28,7 @@ def report(client: Client, workflow: str, run: dict[str, Any]) -> bool:
         note("repeats no call" + (", although these calls have failed:" if run["failedCalls"] else ""))
     if not run["failedCalls"]:
         return True
-    for calls in run["failedCalls"]:
-        note(f"  {_name(calls)}: {calls['error']}")
+    _list_failed(run["failedCalls"])
     ended = client.get(f"/workflows/{run['runId']}", waitSec=WAIT_SECONDS)
     target = run["runId"] if parse_run_id(workflow.rpartition("@")[2]) else workflow
     command = f"tocsin workflow reset {shlex.quote(target)} --repeat-failed"
@@ -38,6 +40,24 @@ def report(client: Client, workflow: str, run: dict[str, Any]) -> bool:
     else:
         note(f"if the workflow fails again, run: {command}")
     return bool(ended["status"] != "failed")
+
+
+def warn_of_kept_failures(client: Client, run_ids: Sequence[str]) -> None:
+    """Warn if the repair of one of the first workflows would repeat no call although calls have failed."""
+    for run_id in run_ids[:MAX_PREVIEWS]:
+        with suppress(Failure):  # of a server of 0.5.0, or of a workflow that the repair itself will refuse
+            if failed_calls := client.get(f"/workflows/{run_id}/reset")["failedCalls"]:
+                note(f"warning: the repair of {run_id} repeats no call, although these calls have failed:")
+                _list_failed(failed_calls)
+                note(
+                    "to repeat such calls, run for each workflow: tocsin workflow reset WORKFLOW --repeat-failed"
+                )
+                return
+
+
+def _list_failed(failed_calls: Sequence[dict[str, Any]]) -> None:
+    for calls in failed_calls:
+        note(f"  {_name(calls)}: {calls['error']}")
 
 
 def _name(calls: dict[str, Any]) -> str:

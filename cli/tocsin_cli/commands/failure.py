@@ -36,6 +36,7 @@ from tocsin_cli.options import (
     option_group,
     period_of,
 )
+from tocsin_cli.repairs import warn_of_kept_failures
 from tocsin_cli.retries import confirm_retry
 from tocsin_cli.terminal import Progress, confirm
 from tocsin_cli.views.counts import counted
@@ -275,6 +276,8 @@ def _matching_runs(
         )
     elif not runs:
         note("no runs match")
+    if action.workflows == "continue":
+        warn_of_kept_failures(client, [run for run in runs if kinds[run] == "workflow"])
     return runs
 
 

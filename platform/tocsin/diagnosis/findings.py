@@ -89,7 +89,7 @@ KINDS: dict[str, Kind] = {
     "service_stalled": Kind(E, "search the log of node {node} for the item; the line has the error"),
     "runs_waiting": Kind(
         W,
-        "start more workers (`{command}`), or check `tocsin worker list` for unreachable hosts",
+        "start more workers (`{command}`), unless `tocsin why JOB` names a slow target",
     ),
     "release_unserved": Kind(
         E,

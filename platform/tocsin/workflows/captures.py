@@ -23,7 +23,10 @@ class DefiningDecorator:
 
 def describe(name: str, variables: Collection[str]) -> tuple[str, str]:
     """Return the problem of a definition that captures these variables, and its fix."""
-    names = ", ".join(sorted(variables))
+    name, names = (
+        name if name.isidentifier() else "step",
+        ", ".join(sorted(variables)),
+    )  # a lambda has no name
     return (
         f"the definition of {name} captures {names}",
         f"all workflows of a worker would share these values. Define `def {name}({names})` at the top level of its "

@@ -20,6 +20,7 @@ from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE
 from tocsin.store.access import tokens
 from tocsin.store.attempts.records import Ending
 from tocsin.store.concurrency import permits
+from tocsin.store.run_sql import accounts
 from tocsin.store.shards import engine_for, transactions
 from tocsin.store.triggers import partitions
 from tocsin_api.app import create_app
@@ -471,6 +472,20 @@ def test_default_is_the_last_time_that_was_due(api: Api) -> None:
     assert api.http.get(f"/jobs/{new}/why").json()["code"] == "not_due_yet"
     problem(api.http.get(f"/jobs/{job}/why?at=0001-01-01T00:00:00Z"), 422, "validation", "?at")
     problem(api.http.get(f"/jobs/{job}/why?at=soon"), 422, "validation", "?at")
+
+
+def test_default_is_the_last_run_while_it_outlasts_a_pause_and_after_its_repetition(api: Api) -> None:
+    world = World(api)
+    at = world.now() - MINUTE
+    job = world.job(schedule={"every": "24h", "anchor": at.isoformat(), "start": at.isoformat()})
+    world.fire()
+    world.work((job, at))
+    api.http.post(f"/jobs/{job}/pause")
+    assert api.http.get(f"/jobs/{job}/why").json()["code"] == "running"
+    api.http.post(f"/jobs/{job}/resume")
+    again = accounts.appended(accounts.again("'backfill'"))
+    api.db.execute(f"UPDATE runs r SET origin = 'backfill', account = {again}")
+    assert datetime.fromisoformat(api.http.get(f"/jobs/{job}/why").json()["nominalTime"]) == at
 
 
 def test_date_means_its_first_scheduled_time(api: Api) -> None:

@@ -61,3 +61,16 @@ def test_reset_names_the_command_that_repeats_the_failed_calls(incidents):
     code, run_id, messages = tocsin(*re.search("run: tocsin (.*)", messages)[1].split(), **env)
     assert (code, messages) == (0, "reset loop\nrepeats workflows.pipelines.load\n")
     assert incidents.outcome(run_id.strip()) == "loaded"
+
+
+@pytest.mark.slow
+def test_retry_of_many_failures_warns_of_the_calls_that_it_keeps(incidents):
+    incidents.worker(TOCSIN_WORKFLOWS="workflows.pipelines")
+    env = {"TOCSIN_API_URL": str(incidents.platform.client.base_url)}
+    failed_pipeline(incidents, "many", "loop")
+    _, _, messages = tocsin("failure", "retry", "--expect", "1", **env)
+    assert "workflows.pipelines.load: PermanentError: the warehouse is unreachable" in messages
+    incidents.platform.wait_for_end(incidents.platform.client.get("/workflows/many").json()["runId"])
+    (failed,) = tocsin("failure", "list", "-o", "name", **env)[1].split()
+    _, run_id, _ = tocsin("workflow", "reset", "--repeat-failed", failed, **env)
+    assert incidents.outcome(run_id.strip()) == "loaded"

@@ -149,28 +149,32 @@ def _future(job: Job, start: datetime, end: datetime, limit: int, now: datetime)
 def default_time(conn: Connection, job: Job, now: datetime) -> datetime:
     """Return the scheduled time that users most likely ask about: the last one that was due.
 
-    If there was none, or none since the job was paused, it is the next one. Until the last change of the job, records
-    decide. Index: runs_pkey of each day, backwards; gaps_pkey.
+    If there was none, it is the next one. So it is after a pause, unless the last run has not ended. Until the last
+    change of the job, records decide. Index: runs_pkey of each day, backwards; gaps_pkey.
     """
     document = parse_job(job.document)
     following = document.schedule and schedules.next_after(document.schedule, now)
     if document.schedule is not None and job.deleted_at is None:
         since = min(job.updated_at, (job.next_run_at or now) - _MICROSECOND)
         latest = schedules.latest_at_or_before(document.schedule, now, since)
-        if latest or document.paused:
-            return latest or following or now
+        if latest:
+            return latest
     of_job = and_(runs.c.partition_id == job.partition, runs.c.job_id == job.job_id)
+    # A backfill that repeats a run replaces its origin.
+    is_fired = (runs.c.origin == str(RunOrigin.SCHEDULE)) | runs.c.account.contains([{"origin": "schedule"}])
     last_fired = (
-        select(runs.c.scheduled_at)
-        .where(of_job, runs.c.origin == str(RunOrigin.SCHEDULE), runs.c.scheduled_at <= now)
+        select(runs.c.scheduled_at, runs.c.finished_at)
+        .where(of_job, is_fired, runs.c.scheduled_at <= now)
         .order_by(runs.c.scheduled_at.desc())
         .limit(1)
     )
 
-    def read(days: Days) -> Sequence[datetime]:
-        return conn.scalars(last_fired.where(days.clause(runs.c.scheduled_at))).all()
+    def read(days: Days) -> Sequence[Any]:
+        return conn.execute(last_fired.where(days.clause(runs.c.scheduled_at))).all()
 
-    run = next(scan(driver(conn), read, high=now), None)
+    run, finished_at = next(scan(driver(conn), read, high=now), (None, None))
+    if document.paused and document.schedule is not None and job.deleted_at is None:
+        return run if run and finished_at is None else following or now
     # The gap of an excluded day ends in the future.
     latest_of_gap = case((gaps.c.last_at <= now, gaps.c.last_at), else_=gaps.c.first_at)
     gap = conn.scalar(
