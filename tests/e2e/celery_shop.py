@@ -26,9 +26,16 @@ class Shop:
         self.env = {"CANVAS_REDIS": redis_url, "PYTHONPATH": str(APPS), "TOCSIN_API_URL": self.url}
         stack.enter_context(monitors.switch_on(default_integrations=False))
         self.app = stack.enter_context(make_app(platform.broker_url, redis_url))
+        stack.callback(self._close_subscription)
         for signal, receiver in self.app.receivers.items():
             stack.callback(signal.disconnect, receiver)
         self.tasks, self.client = self.app.tasks, stack.enter_context(Client(self.url))
+
+    def _close_subscription(self):
+        """Keep results that are collected in a later test from unsubscribing at a server that has ended."""
+        consumer = self.app.backend.result_consumer
+        consumer.stop()
+        consumer._pubsub = None
 
     @contextmanager
     def celery_worker(self, options="-c 3", queues=QUEUES, **env):

@@ -182,12 +182,11 @@ def test_drain_costs_an_attempt_only_if_the_call_was_made(
     for key in (once, retried):
         receiver.wait_for(lambda request, key=key: request.key == str(key))
     publish(unsent)
-    table.wait(receiver, unsent, "running")
+    eventually(lambda: table.conn.execute("SELECT FROM overflow").rowcount)
     assert worker.terminate() == 0
     assert table.read(once, "status, reason") == ("failed", "lease_expired")
     assert table.triggers(retried, "attempt, fire_at <= now()") == [(2, True)]
-    assert table.read(unsent, "status, reason, lease_token") == ("scheduled", "handed_over", None)
-    assert table.triggers(unsent) == [("run", 1, False)]
+    assert table.read(unsent, "status, attempt, started_at") == ("queued", 1, None)
 
 
 @pytest.mark.slow

@@ -139,7 +139,12 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
         "heartbeat": (days.bind(details.HEARTBEAT), {**keys, "lease": lease, "grace": lease}),
         "hand over": (
             days.bind(attempts.AWAIT_CALLBACK),
-            {**keys, "http_statuses": [202] * len(held), "sent": [None] * len(held)},
+            {
+                **keys,
+                "http_statuses": [202] * len(held),
+                "sent": [None] * len(held),
+                "deliveries": [None] * len(held),
+            },
         ),
         "end": results.finish_statements(short)[0][:2],
         "finish": results.finish_statements(retries)[0][:2],

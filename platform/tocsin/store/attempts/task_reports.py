@@ -22,7 +22,7 @@ from sqlalchemy import Connection as ApiConnection
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.delivery import AwaitedAttempt, Progress, Verdict, decide_progress, read_delivery
-from tocsin.model.status import FINAL, Reason
+from tocsin.model.status import FINAL, NOT_STOPPED, Reason
 from tocsin.store.attempts import callbacks, results
 from tocsin.store.attempts.records import Lease, Result
 from tocsin.store.run_sql import time_limits
@@ -36,7 +36,8 @@ from tocsin.telemetry.metrics import run_ended
 
 MAX_ROUNDS = 5
 OVERDUE = (
-    "the task has exceeded its timeout, and is not repeated because it still runs; set time_limit to stop it"
+    f"the task has exceeded its timeout, and is not repeated because it still runs; {NOT_STOPPED};"
+    " set time_limit to stop it"
 )
 
 # Index: runs_pkey of the scheduled days, jobs_pkey.

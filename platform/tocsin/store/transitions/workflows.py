@@ -108,6 +108,18 @@ SELECT n, status, stale, limited AS has_overlap_policy,
        CASE WHEN status = 'scheduled' AND unread AND NOT paused THEN pg_notify('tocsin', '') END FROM held
 """
 
+# Index: runs_pkey of the scheduled days. Does what the trigger `workflow_ended` does, for workflows that the end of
+# their parent has cancelled in STORE_TASKS, before their new activities and children existed.
+DROP_LATE_CHILDREN = """
+SELECT drop_own_runs(k.partition_id, own_job_id(k.partition_id, k.job_id, k.scheduled_at), k.scheduled_at,
+                     k.scheduled_at + interval '1 hour', false, 'its workflow has ended')
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+     AS k (partition_id, job_id, scheduled_at), LATERAL (
+    SELECT finished_at FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
+      AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at) OFFSET 0) r
+WHERE r.finished_at IS NOT NULL
+"""
+
 # Index: triggers_job, runs_pkey of the scheduled days. Cancels children whose ends their parent waits for, whatever their
 # `onParentEnd` is. One that has no work yet ends here, because it may wait for a permit or its delay.
 STOP_CHILDREN = f"""

@@ -12,6 +12,7 @@ from typing import Any
 
 from tocsin.clock import now, to_micros
 from tocsin.ids import RunKey, own_run, parse_run_id
+from tocsin.model.status import FINAL
 from tocsin.store.shards.arrays import array, bytes_array, key_arguments, text_array, to_text
 from tocsin.store.shards.async_connections import Connection, execute_long
 from tocsin.store.shards.day_ranges import Days
@@ -51,6 +52,10 @@ async def store(
         if continued := continued_children(children):
             old_days = Days.of_keys([old for old, _ in continued])
             await conn.execute(old_days.bind(sql.CONTINUE), continuation_arguments(continued))
+        ended = {keys[n - 1] for n, status, _ in stored if status in FINAL}
+        ended_partitions = {key.partition for key in ended}
+        if parents := {key for key, _ in children if key.partition in ended_partitions} - ended:
+            await conn.execute(days.bind(workflows.DROP_LATE_CHILDREN), key_arguments(sorted(parents)))
     if chunks := [
         streams.Chunk(key=keys[n - 1], at=now(), values=items[start : start + _CHUNK_ITEMS])
         for n, _, is_stale in stored

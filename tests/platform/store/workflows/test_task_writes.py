@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from tests.platform.store.calls import after_commit, as_worker, claim_workflow
 from tests.support.databases import scalar
+from tests.support.simulated_workflows import Workflows, child
 from tests.support.table import Table
 from tocsin.ids import own_run
 from tocsin.store.attempts.records import Ending, Lease, Result
@@ -152,3 +153,17 @@ def test_activity_is_needed_while_it_and_its_ancestors_are_live(
     assert not needed(lease.key, 1, lease.token)
     table.conn.execute("UPDATE runs SET cancel_requested = true WHERE own IS NULL")
     assert not needed(child_key, 1, child_token)
+
+
+def test_child_that_ends_with_its_parent_in_the_same_batch_leaves_no_activity(api) -> None:
+    world = Workflows(api)
+    parent = world.start("order")
+    (shipment,) = world.request(parent, child())
+    api.http.post("/workflows/order/cancel").raise_for_status()
+    world.fire()
+    results = [
+        decided(world.claim(parent), Ending.CANCELLED, Event(kind=Kind.CANCELLED, at=AT), history=1),
+        decided(world.claim(shipment), Ending.SLEEP, STARTED, child_runs=(ACTIVITY,)),
+    ]
+    as_worker(api.url, finish, results)
+    assert [world.read(key, "status") for key in (shipment, own_run(shipment, 1))] == [("cancelled",)] * 2
