@@ -80,6 +80,8 @@ def test_repair_offers_the_failed_calls_that_it_would_keep(console: Console, wor
     page.get_by_role("button", name="Continue from the failure").click()
     expect(page.get_by_role("row").last).to_contain_text("ConnectionError: the bank is <unreachable>")
     assert accessibility_faults(page) == []
+    page = console.open(f"runs/{run}")  # the check has opened a menu that covers the button
+    page.get_by_role("button", name="Continue from the failure").click()
     page.get_by_role("button", name="Repeat and continue").click()
     expect(page).not_to_have_url(re.compile(run))
     assert _charges(console, order) == 1
