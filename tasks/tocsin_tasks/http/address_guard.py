@@ -32,6 +32,7 @@ from tocsin.security.egress import Egress
 from tocsin_tasks.http.client_tls import new_context
 from tocsin_tasks.http.connection import Connection
 from tocsin_tasks.http.target import Origin
+from tocsin_tasks.http.tls_layer import start_tls
 
 RESOLVER_THREADS = 64
 ADDRESSES = 8
@@ -74,17 +75,13 @@ class GuardedNetwork:
 
     async def _connect_to(self, protocol: Callable[[], T], origin: Origin, addresses: Sequence[Address]) -> T:
         loop = asyncio.get_running_loop()
-        https = origin.scheme == "https"
 
         async def connect(address: Address) -> tuple[asyncio.Transport, T]:
-            return await loop.create_connection(
-                protocol,
-                str(address),
-                origin.port,
-                ssl=(origin.tls or self._tls) if https else None,
-                # Neither SNI (RFC 6066, 3) nor certificates have the dot that ends an absolute name.
-                server_hostname=origin.host.removesuffix(".") if https else None,
-            )
+            if origin.scheme == "http":
+                return await loop.create_connection(protocol, str(address), origin.port)
+            transport, _ = await loop.create_connection(asyncio.Protocol, str(address), origin.port)
+            connection = protocol()
+            return await start_tls(transport, connection, origin.tls or self._tls, origin.host), connection
 
         try:
             if len(addresses) == 1:  # without the cost of a task

@@ -26,6 +26,7 @@ from tocsin.security.egress import Egress
 from tocsin_tasks.http.address_guard import GuardedNetwork, Resolver, connect_first
 from tocsin_tasks.http.connection import HEAD_BYTES, Connection, ResponseReceiver
 from tocsin_tasks.http.target import Origin
+from tocsin_tasks.http.tls_layer import start_tls
 
 LOOKUP_TIMEOUT = 2.0  # seconds for a name that the proxy may resolve; a closed network may not respond at all
 _RESPONSE_HEAD = re.compile(rb"HTTP/1\.\d (\d{3}).*?\n\r?\n", re.DOTALL)
@@ -90,17 +91,11 @@ class ProxiedNetwork(GuardedNetwork):
                 b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (authority, authority, proxy.authorization)
             )
             _check_status(await handshake.status, by_address=address is not None)
+            if origin.scheme == "https":
+                return await start_tls(transport, connection, origin.tls or self._tls, origin.host), connection
             transport.set_protocol(connection)
             connection.connection_made(transport)
-            if origin.scheme == "http":
-                return transport, connection
-            encrypted = await asyncio.get_running_loop().start_tls(
-                transport, connection, origin.tls or self._tls, server_hostname=origin.host.removesuffix(".")
-            )
-            if encrypted is None:
-                raise ConnectionError("the target closed the connection")
-            connection.connection_made(encrypted)
-            return encrypted, connection
+            return transport, connection
         except BaseException:
             transport.abort()
             raise
