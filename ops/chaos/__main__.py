@@ -54,7 +54,7 @@ class Clusters:
 
     def __init__(self, output_dir: Path, options: argparse.Namespace) -> None:
         self._place, self._options = output_dir, options
-        self._shape = Shape(zookeepers=3 if options.coordinator == "zookeeper" else 1, has_lead=options.lead)
+        self._shape = Shape(zookeepers=3 if options.coordinator == "zookeeper" else 1)
         self._stack = ExitStack()
         self._current: Cluster | None = None
         self._count = 0
@@ -114,7 +114,6 @@ def _arguments() -> argparse.Namespace:
         "--faults", default="", help="comma separated, in this order; see docs/internals/testing.md"
     )
     parser.add_argument("--coordinator", choices=["zookeeper", "postgres"], default="zookeeper")
-    parser.add_argument("--lead", action="store_true", help="workers prepare every run that allows it")
     parser.add_argument("--mutant", default="")
     parser.add_argument("--size", type=float, default=1.0, help="of the workload; 1 is some 350 jobs")
     parser.add_argument("--hold", type=float, default=6.0, help="seconds that most faults last")

@@ -53,7 +53,6 @@ class Shape:
     rabbits: int = 3
     zookeepers: int = 3
     short_leases: bool = True  # False: the default settings instead of FAST
-    has_lead: bool = False  # workers prepare every run that allows it
 
 
 @dataclass(slots=True)
@@ -199,8 +198,6 @@ class Cluster:
         if "zk0" in relays:
             hosts = ",".join(f"127.0.0.1:{relays[f'zk{n}'].port}" for n in range(self.shape.zookeepers))
             env["TOCSIN_COORDINATOR"] = f"zookeeper://{hosts}/chaos"
-        if self.shape.has_lead:
-            env |= {"TOCSIN_MIN_BURST": "1", "TOCSIN_POLL_INTERVAL": "0.5"}
         if self.mutant:
             env["CHAOS_MUTANT"] = self.mutant
             env["PYTHONPATH"] = os.pathsep.join([str(MUTANTS), os.environ.get("PYTHONPATH", "")]).rstrip(

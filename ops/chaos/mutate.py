@@ -13,7 +13,7 @@ import argparse
 import sys
 import tempfile
 from collections import Counter
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from chaos.cluster import Cluster, Shape
@@ -32,7 +32,6 @@ class Mutant:
     expected: frozenset[str]
     faults: list[str] = field(default_factory=list)
     crash: dict[str, str] = field(default_factory=dict)
-    has_lead: bool = False
 
 
 def _mutant(name: str, *expected: str, faults: str = "", crash: dict[str, str] | None = None) -> Mutant:
@@ -51,7 +50,6 @@ MUTANTS = [
     _mutant("ignore-version", "stale"),
     _mutant("ignore-upstream", "premature"),
     _mutant("take-all-slots", "late", faults="hanging-target"),
-    replace(_mutant("no-check", "stale"), has_lead=True),
 ]
 
 
@@ -59,10 +57,9 @@ def attempt(
     mutant: Mutant, seed: int = 1, seconds: float = 25.0, quiet: float = 15.0
 ) -> tuple[bool, Counter[str], str]:
     """Run a mutant; return whether the outcome is as expected, the verdicts and the evidence."""
-    shape = replace(_SMALL, has_lead=mutant.has_lead)
     with (
         tempfile.TemporaryDirectory(prefix="tocsin-mutant-") as directory,
-        Cluster(Path(directory), shape, mutant=mutant.name, crash=mutant.crash) as cluster,
+        Cluster(Path(directory), _SMALL, mutant=mutant.name, crash=mutant.crash) as cluster,
     ):
         options = Options(
             seed=seed, seconds=seconds, names=mutant.faults or ["none"], size=0.6, quiet=quiet, calm=3

@@ -22,7 +22,6 @@ import psycopg
 
 from beatshard import metrics
 from beatshard.coordination.coordinator import Coordinator
-from beatshard.firing.announcer import Announcer
 from beatshard.firing.clock_watch import ClockWatch
 from beatshard.firing.due_batches import DueBatches, Pick
 from beatshard.firing.ownership import Ownership
@@ -90,7 +89,6 @@ class ShardLoop:
         self._publishing = PublishQueue(shard.name, publisher)
         self._plans = PlanCache(retention=timedelta(days=settings.retention_days))
         self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing)
-        self._announcer = Announcer(settings, self._plans, publisher)
         self._due_batches = DueBatches(settings.recovery_rate)
         self._trigger_cursor, self._lease_cursor = ScanCursor(), ScanCursor()
         self.clock_watch = ClockWatch(shard.name)
@@ -217,7 +215,7 @@ class ShardLoop:
     def _sleep(self) -> None:
         now = monotonic()
         due = self._due_batches.wake_at(now)
-        wait = min(self._announcer.next_step, *(self._next | {"look": self._next_look(now)}).values()) - now
+        wait = min((self._next | {"look": self._next_look(now)}).values()) - now
         if due is not None and not self._publishing.full:
             wait = min(wait, due - now)
         if wait > 0:
@@ -251,9 +249,6 @@ class ShardLoop:
         ):
             self._set_aside(self._conn)
         result.fired = self._fire(self._conn)
-        if now >= self._announcer.next_step:
-            is_free = not (self._halted or self._publishing.full)
-            self._announcer.step(self._conn, sorted(self._ownership.owned) if is_free else [])
         if self._due("reap", now, self._settings.reap_interval) and self._ownership.owned:
             result.reaped = self._reap(self._conn)
         if self._due("mark", now, _WATERMARK_INTERVAL):

@@ -80,14 +80,7 @@ def headers(run: QueuedRun) -> dict[str, Any]:
 
 def body(run: QueuedRun) -> list[Any]:
     """Return the positional arguments, keyword arguments and the embedded options of Celery."""
-    return [[run.run_id, run.attempt], _keywords(run), _EMBED]
-
-
-def _keywords(run: QueuedRun) -> dict[str, Any]:
-    """Return the announcement."""
-    if run.announcement is None:
-        return {}
-    return {"notBefore": run.announcement.not_before, "runs": run.announcement.run_ids}
+    return [[run.run_id, run.attempt], {}, _EMBED]
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +119,7 @@ def frames(run: QueuedRun, queue: str, channel: int) -> bytes:
         b"{'job': %b, 'run': '%b', 'attempt': %d}" % (repr(run.job_name).encode(), run_id, attempt)
     )
     table = template.constant + _OWN_HEADERS % (id_field, id_field, argsrepr, kwargsrepr)
-    payload = _BODY % (run_id, attempt, json.dumps(_keywords(run)).encode() if run.announcement else b"{}")
+    payload = _BODY % (run_id, attempt, b"{}")
     content = b"".join(
         (
             pack(">HHQH", 60, 0, len(payload), _FLAGS),

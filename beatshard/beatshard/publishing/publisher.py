@@ -291,8 +291,7 @@ class Lanes:
         counts: Counter[tuple[_Lane, str]] = Counter()
         for run in runs:
             if run.task_kind not in OWN_QUEUES:
-                size = len(run.announcement.run_ids) if run.announcement else 1
-                counts[(run.tier, run.pool), run.namespace] += size
+                counts[(run.tier, run.pool), run.namespace] += 1
         small = self._small(counts)
         if small:
             runs[:] = [

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from types import ModuleType
-from typing import Any
 
 SHARE = 100  # one run in SHARE is dropped; the workload has about a thousand
 _TOCSIN = ("beatshard", "tocsin_tasks", "tocsin_cli")
@@ -144,18 +143,6 @@ def ignore_upstream() -> None:
     _patch(UpstreamState, "missing", lambda self, *, any_outcome: None)
 
 
-def no_check() -> None:
-    """Start prepared runs at their time, whatever has happened to their jobs since."""
-    from tocsin.store.attempts import reservations
-
-    claim = reservations.claim
-
-    async def claim_all(conn: Any, reserved: Sequence[reservations.Reservation], **lease: Any) -> Any:
-        return {run.claimed.lease.key: run.claimed for run in reserved} | await claim(conn, reserved, **lease)
-
-    _patch(reservations, "claim", claim_all)
-
-
 def take_all_slots() -> None:
     """Let one target take all slots of its tier."""
     from tocsin_tasks.execution import admission
@@ -173,7 +160,6 @@ MUTANTS = {
     "let-overlap": let_overlap,
     "ignore-version": ignore_version,
     "ignore-upstream": ignore_upstream,
-    "no-check": no_check,
     "take-all-slots": take_all_slots,
 }
 

@@ -469,13 +469,8 @@ class Settings(
 
     look_ahead: float = Field(2.5, gt=0, le=60, description="How far ahead a node reads triggers.")
     poll_interval: float = Field(1.0, gt=0, le=10, description="Time between two look-ahead reads of a node.")
-    max_lead: float = Field(
-        60.0,
-        ge=0,
-        le=300,
-        description="Longest time before a burst at which workers begin to prepare its runs; 0 turns that off.",
-    )
-    min_burst: int = Field(500, ge=1, description="Fewest runs at one instant that workers prepare.")
+    max_lead: float = Field(60.0, ge=0, le=300, description="Has no effect; accepted for compatibility.")
+    min_burst: int = Field(500, ge=1, description="Has no effect; accepted for compatibility.")
     fire_batch: int = Field(2000, ge=1, le=50_000, description="Maximum triggers fired in one transaction.")
     recovery_rate: int = Field(
         2000,

@@ -44,16 +44,6 @@ def lease_seconds(claimed: Claimed, longest: float) -> float:
     return min(longest, float(activity.get("leaseSec", longest))) if activity else longest
 
 
-@dataclass(slots=True, kw_only=True)
-class Preparation:
-    """Work on a run before its time; see `preparer`."""
-
-    secrets: Secrets | None = None  # None until they have been read
-    work: Any = None  # result of `Runner.prepare` with these secrets
-    due_at: float = 0.0  # monotonic time at which the run became due
-    expires_at: float = inf  # monotonic time after which a node has fired the run
-
-
 @dataclass(slots=True, kw_only=True, eq=False)
 class Attempt:
     """Attempt in progress. Times are on the monotonic clock."""
@@ -67,7 +57,6 @@ class Attempt:
     ended_at: float | None = None
     secret: bytes = b""  # source of the lease token; see `tocsin.security.callback_token`
     secrets: Secrets = NO_SECRETS  # secrets in the task; read before its runner is called
-    preparation: Preparation | None = None  # if this worker has fired the run
     task: asyncio.Task[None] | None = None
     begun: bool = False
     has_effects: bool = False  # its runner has begun work that another worker would repeat, not continue

@@ -4,7 +4,6 @@ Each statement claims the admitted runs that gathered during the previous one, u
 `lines`. A message is acked when its claim is committed or lost, or when it is stored in the overflow. While the shard
 cannot be reached, its messages wait `message_hold` and then go back to the broker, so that they do not block the
 prefetch window for other shards. Messages whose partition has moved go to the claimer of the new shard (`run_store`).
-Announced runs join the messages at their time (`preparer`).
 
 Limits: the prefetch count bounds the messages waiting here, the slots bound the attempts.
 """
@@ -14,30 +13,25 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from datetime import timedelta
 from itertools import islice, takewhile
 from math import inf
-from typing import Any
 
 from tocsin import clock
-from tocsin.config.queues import own_kind, parse_queue
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW, admission_target
 from tocsin.security.callback_token import new_secrets
 from tocsin.store.attempts.records import Claimed, Lease
-from tocsin.store.attempts.reservations import Scope
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
-from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.admission import UNKNOWN_TARGET
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.lines import Lines
 from tocsin_tasks.execution.outcome import within_total
-from tocsin_tasks.execution.preparer import Capacity, Preparer
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
 from tocsin_tasks.execution.throttle import Throttle
 from tocsin_tasks.messages.acknowledgements import Verdict
@@ -53,9 +47,7 @@ _UNREAD = ("", UNKNOWN_TARGET)
 class Claimer:
     """Loop that claims the runs of one shard and starts their attempts."""
 
-    def __init__(
-        self, group: GroupContext, dispatcher: Dispatcher, store: RunStore, capacity: Capacity
-    ) -> None:
+    def __init__(self, group: GroupContext, dispatcher: Dispatcher, store: RunStore) -> None:
         self._group, self._dispatcher, self._store = group, dispatcher, store
         self._acks, self._observer = group.worker.acks, group.worker.observer
         self._attempts, self._counters = group.attempts, self._observer.counters
@@ -71,26 +63,11 @@ class Claimer:
         self._arrived = asyncio.Event()
         self._claiming: asyncio.Task[None] | None = None
         self._throttle = Throttle(CLAIM_SECONDS)
-        scope = Scope(
-            queues={parse_queue(queue) for queue in group.worker.queues if not own_kind(queue)},
-            teams_with_quota=group.settings.policy.teams_with_run_quota,
-        )
-        self.preparer = Preparer(
-            capacity, dispatcher, store, self._admission, scope=scope, on_due=self._arrived.set
-        )
 
     def add(self, delivery: Delivery) -> None:
         """Add a message for this shard."""
-        if delivery.announced:
-            self._acks.settle(delivery.message, Verdict.ACK)
-            self.preparer.add(delivery)
-        else:
-            self._waiting.append(delivery)
-            self._arrived.set()
-
-    def loops(self) -> list[Coroutine[Any, Any, None]]:
-        """Return the loops that prepare, claim and start attempts."""
-        return [self.claim_forever(), self.preparer.prepare_forever(), self.preparer.release_forever()]
+        self._waiting.append(delivery)
+        self._arrived.set()
 
     def overflow_notified(self, queue: str) -> None:
         """Handle a notification that a worker has stored messages of this queue."""
@@ -101,7 +78,6 @@ class Claimer:
     def cordon(self, is_cordoned: bool) -> None:
         """Stop or resume claiming."""
         self._is_cordoned = is_cordoned
-        self.preparer.cordon(is_cordoned)
         self._arrived.set()
 
     async def claim_forever(self) -> None:
@@ -115,7 +91,6 @@ class Claimer:
             try:
                 await self._lines.maintain()
                 self._lines_size = self._lines.size
-                self._add_prepared()
                 if self._waiting or self._lines.has_admissible():
                     await self._claim_batch()
                 else:
@@ -174,15 +149,6 @@ class Claimer:
         for delivery in unread:
             delivery.target = targets.get(delivery.key, UNKNOWN_TARGET)
 
-    def _add_prepared(self) -> None:
-        """Let one batch of prepared runs wait with the messages, so that a burst does not hold those up."""
-        if self.preparer.due:
-            now = clock.monotonic()
-            room = self._batch - sum(delivery.reservation is not None for delivery in self._waiting)
-            for delivery in self.preparer.take(room):
-                delivery.arrived = now
-                self._waiting.append(delivery)
-
     def _reroute(self) -> None:
         """Pass messages to the claimers of the shards that have their partitions now."""
         waiting = list(self._waiting)
@@ -197,8 +163,7 @@ class Claimer:
 
     def has_backlog(self) -> bool:
         """Return whether so many runs wait that their starts are more urgent than results."""
-        waiting = len(self._waiting) + self._lines_size + self.preparer.due
-        return waiting + self._in_claim + len(self._unstarted) >= BACKLOG
+        return len(self._waiting) + self._lines_size + self._in_claim + len(self._unstarted) >= BACKLOG
 
     def give_back(self, older_than: float = 0.0) -> None:
         """Return messages that have waited for `older_than` seconds to the broker."""
@@ -246,7 +211,14 @@ class Claimer:
             delivery.secret = delivery.secret or secret  # a repeated claim must match its own rows
         sent = clock.monotonic()
         try:
-            claimed_runs, moved_partitions = await self._claim_in_store(deliveries, sent)
+            claimed_runs, moved_partitions = await self._store.claim(
+                [Lease(key=d.key, attempt=d.attempt, token=d.token) for d in deliveries],
+                owner=self._group.worker.worker_id,
+                lease=timedelta(seconds=self._lease_seconds),
+                notified=[delivery.key for delivery in deliveries if delivery.notified],
+                available=sent - self._group.available_since,
+                of_workflows=self._group.kind in (WORKFLOW, ACTIVITY),
+            )
         except Exception as error:
             await self._not_claimed(deliveries, error)
             return
@@ -265,33 +237,6 @@ class Claimer:
         if moved:
             await self._put_back(moved)
 
-    async def _claim_in_store(
-        self, deliveries: Sequence[Delivery], sent: float
-    ) -> tuple[dict[RunKey, Claimed], set[int]]:
-        """Return the claimed runs, and the partitions of the others that have moved.
-
-        A prepared run whose reservation has ended may exist by now: a node has fired it, or an earlier claim whose
-        commit was not acknowledged. So it is claimed like that of a message, and built again.
-        """
-        owner, lease = self._group.worker.worker_id, timedelta(seconds=self._lease_seconds)
-        fired: dict[RunKey, Claimed] = {}
-        if reserved := [delivery.reservation for delivery in deliveries if delivery.reservation]:
-            fired = await self._store.claim_reserved(reserved, owner=owner, lease=lease)
-            metrics.fired(list(fired.values()))
-        if not (remaining := [delivery for delivery in deliveries if delivery.key not in fired]):
-            return fired, set()
-        for delivery in remaining:
-            delivery.reservation = delivery.preparation = None
-        claimed_runs, moved_partitions = await self._store.claim(
-            [Lease(key=d.key, attempt=d.attempt, token=d.token) for d in remaining],
-            owner=owner,
-            lease=lease,
-            notified=[delivery.key for delivery in remaining if delivery.notified],
-            available=sent - self._group.available_since,
-            of_workflows=self._group.kind in (WORKFLOW, ACTIVITY),
-        )
-        return fired | claimed_runs, moved_partitions
-
     def _add_attempt(self, claimed: Claimed, sent: float, delivery: Delivery) -> Attempt:
         """Add a claimed attempt to those in progress.
 
@@ -309,7 +254,6 @@ class Claimer:
             lease_end=sent + lease,
             slot=delivery.slot,
             secret=delivery.secret,
-            preparation=delivery.preparation,
         )
         self._attempts.add(attempt)
         self._observer.started(attempt, delivery.queue)

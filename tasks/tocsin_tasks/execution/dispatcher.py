@@ -17,20 +17,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from tocsin import clock
-from tocsin.errors import ShardUnavailableError, TocsinError
+from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import NOT_STOPPED, Reason, Suspension
 from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending, Result
-from tocsin.store.secrets.reading import Secrets
-from tocsin_tasks.execution.attempts import Attempt, Preparation, Stop
+from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
     NO_WORKER,
     Cancelled,
@@ -54,7 +52,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 _KEY_SECONDS = 60.0  # time in which a run is passed on to find a worker with the key of its secrets
-_PREPARE_SECONDS = 1.0  # for reading the secrets of a run before its time
 _CONTINUED_BY_TARGET = frozenset({Ending.CALLBACK, Ending.POLL})
 _WITH_ERROR = (Succeeded, Failed, Cancelled, Resume)
 _AWAY_SECONDS = 2.0  # maximum time for which a waiting poison run is returned
@@ -69,20 +66,6 @@ class Dispatcher:
         self._secrets = worker.secrets
         self._release, self._teams = worker.settings.release, worker.settings.served_teams
         self._poison_run = worker.poison_run
-
-    async def prepare(self, claimed: Claimed, secret: bytes, preparation: Preparation) -> None:
-        """Do what the runner can do before the run's time. The attempt will meet an error again, and report it."""
-        runner = self.runners.get(next(iter(claimed.task), ""))
-        if runner is not None and claimed.namespace in self._teams:
-            with suppress(TocsinError, ValueError):
-                secrets = await self._secrets.of(claimed, clock.monotonic() + _PREPARE_SECONDS)
-                preparation.work, preparation.secrets = runner.prepare(claimed, secret, secrets), secrets
-
-    async def warm_up(self, runs: Sequence[tuple[Claimed, Preparation]]) -> None:
-        """Let the runners get ready for these prepared runs, whose time is near."""
-        for kind, runner in self.runners.items():
-            if works := [ahead.work for claimed, ahead in runs if ahead.work and kind in claimed.task]:
-                await runner.warm_up(works)
 
     async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
         """Execute the attempt and set its result; None when its lease is lost.
@@ -145,7 +128,7 @@ class Dispatcher:
     async def _run(self, runner: Runner, attempt: Attempt) -> Outcome | None:
         """Run the attempt; return None when it was stopped."""
         try:
-            attempt.secrets = await self._secrets_of(attempt)
+            attempt.secrets = await self._secrets.of(attempt.claimed, attempt.call_deadline)
             attempt.called_at, attempt.has_effects = clock.monotonic(), not runner.resumable
             outcome = await runner.run(attempt)
         except asyncio.CancelledError:
@@ -164,20 +147,6 @@ class Dispatcher:
         if isinstance(outcome, _WITH_ERROR) and outcome.error and (mask := attempt.secrets.mask):
             return replace(outcome, error=mask.text(outcome.error))
         return outcome
-
-    async def _secrets_of(self, attempt: Attempt) -> Secrets:
-        """Return the attempt's secrets; discard its prepared work if they have changed before its time."""
-        claimed, preparation = attempt.claimed, attempt.preparation
-        if preparation is None:
-            return await self._secrets.of(claimed, attempt.call_deadline)
-        earlier = preparation.secrets
-        names = None if earlier is None else frozenset(earlier.values)
-        secrets = await self._secrets.of(
-            claimed, attempt.call_deadline, read_after=preparation.due_at, names=names
-        )
-        if earlier is None or secrets.values != earlier.values:
-            preparation.work = None
-        return secrets
 
 
 def _has_begun(claimed: Claimed, runner: Runner) -> bool:

@@ -223,7 +223,6 @@ class Executor:
             for path in group.paths:
                 await path.claimer.settle_claim(CLOSE_SECONDS)
                 path.claimer.give_back()
-                await _within(ABANDONED_SECONDS, path.claimer.preparer.give_back())
         for kind, group in self._groups.items():
             if kind and self._runners[kind].resumable:
                 _stop(group)  # other workers resume these attempts immediately, because they may take long

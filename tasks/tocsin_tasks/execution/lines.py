@@ -1,7 +1,7 @@
 """Runs of one shard that wait for admission: briefly in memory, and then in the table `overflow`.
 
-Messages leave the memory after HOLD_SECONDS, so that they do not fill the prefetch window. Prepared runs have no
-message, and wait until their reservation ends. Used only by the claimer's loop.
+Messages leave the memory after HOLD_SECONDS, so that they do not fill the prefetch window.
+Used only by the claimer's loop.
 """
 
 from __future__ import annotations
@@ -33,10 +33,9 @@ class _Waiting:
     taken: deque[Delivery] = field(default_factory=deque)
     has_stored: bool = False
     received: deque[Delivery] = field(default_factory=deque)
-    prepared: deque[Delivery] = field(default_factory=deque)
 
     def in_memory(self) -> deque[Delivery]:
-        return self.taken or self.received or self.prepared
+        return self.taken or self.received
 
 
 class StoredMessage(Notification):
@@ -65,7 +64,7 @@ class Lines:
     @property
     def size(self) -> int:
         """Number of runs in memory."""
-        return sum(len(runs.taken) + len(runs.received) + len(runs.prepared) for runs in self._lines.values())
+        return sum(len(runs.taken) + len(runs.received) for runs in self._lines.values())
 
     def has_admissible(self) -> bool:
         """Return whether a waiting run could begin."""
@@ -86,7 +85,7 @@ class Lines:
         if delivery.slot is None and not delivery.notified:  # a node sends a message for a notified run
             line = self._admission.line_of(delivery.queue, delivery.kind, delivery.target)
             runs = self._lines.get(line) or self._lines.setdefault(line, _Waiting())
-            (runs.prepared if delivery.reservation else runs.received).append(delivery)
+            runs.received.append(delivery)
         return delivery.slot is not None
 
     def admit_waiting(self, limit: int) -> list[Delivery]:
@@ -140,7 +139,7 @@ class Lines:
         now = clock.monotonic()
         if self._lines:
             await self._store_messages(now - HOLD_SECONDS)
-            self._drop_expired(now)
+            self._lines = {line: runs for line, runs in self._lines.items() if runs.has_stored or runs.in_memory()}
         if now >= self._delete_at:
             keys, self._claimed, self._delete_at = self._claimed, [], inf
             await self._store.delete_overflow(keys)
@@ -167,17 +166,9 @@ class Lines:
             while held:
                 self.acknowledge(held.popleft())
 
-    def _drop_expired(self, now: float) -> None:
-        """Drop the prepared runs that a node has fired, and the empty lines."""
-        for line, runs in list(self._lines.items()):
-            while runs.prepared and runs.prepared[0].preparation.expires_at < now:
-                runs.prepared.popleft()
-            if not (runs.has_stored or runs.in_memory()):
-                del self._lines[line]
-
     def remove(self, arrived_before: float) -> Iterator[Delivery]:
         """Remove and yield the runs in memory that have arrived before this time."""
         for runs in self._lines.values():
-            for held in (runs.taken, runs.received, runs.prepared):
+            for held in (runs.taken, runs.received):
                 while held and held[0].arrived <= arrived_before:
                     yield held.popleft()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +12,7 @@ from tocsin.config.queues import parse_queue
 from tocsin.model.status import FINAL, RunStatus
 from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending
-from tocsin.telemetry.metrics import FIRES, FIRING_LAG, RESULTS, kind_label, run_ended
+from tocsin.telemetry.metrics import RESULTS, kind_label, run_ended
 from tocsin.workflows import definitions
 
 if TYPE_CHECKING:
@@ -53,13 +52,6 @@ _RENEWALS = Counter("tocsin_lease_renewals", "Leases renewed or found lost by a 
 def started(queue: str, claimed: Claimed) -> None:
     """Observe the start of a run's first attempt."""
     _delays_of(queue, claimed.blocks_others).observe(claimed.start_delay)
-
-
-def fired(claims: Sequence[Claimed]) -> None:
-    """Count the prepared runs whose triggers a claim has fired."""
-    FIRES.labels(outcome="dispatched").inc(len(claims))
-    for claimed in claims:
-        FIRING_LAG.observe(claimed.lateness)
 
 
 @cache

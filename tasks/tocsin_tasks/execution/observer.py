@@ -1,6 +1,6 @@
 """Observer of a worker's attempts: each start and end goes to the counters, metrics, task events and traces.
 
-A trace contains an attempt with its claim, its call and the storing of its result. For a run that is prepared or
+A trace contains an attempt with its claim, its call and the storing of its result. For a run that is
 not sampled the node sends no spans; its attempt is then the first span of the trace.
 """
 
@@ -125,7 +125,7 @@ def attempt_spans(attempt: Attempt, status: RunStatus | None) -> Iterator[Span]:
         run_span,
         attempt.claimed_at,
         now,
-        parent=traces.published_span(trace) if sampled and not attempt.preparation else None,
+        parent=traces.published_span(trace) if sampled else None,
         kind="consumer",
         error=error,
         attributes=run_attributes | {"tocsin.status": str(status or "lost")},

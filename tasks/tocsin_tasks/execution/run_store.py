@@ -20,11 +20,10 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import leases, overflow, reservations
+from tocsin.store.attempts import leases, overflow
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.overflow import Line, Message
 from tocsin.store.attempts.records import Claimed, Lease, Result
-from tocsin.store.attempts.reservations import Reservation, Scope
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.async_connections import Connection
 from tocsin.store.shards.faults import Fault, classify
@@ -91,26 +90,6 @@ class RunStore:
     async def delete_overflow(self, keys: Sequence[RunKey]) -> None:
         """Delete taken messages."""
         await self._run(lambda conn: overflow.delete(conn, keys))
-
-    async def reserve(
-        self, requested: Sequence[Lease], delays: Sequence[float], scope: Scope
-    ) -> list[Reservation]:
-        """Reserve the triggers of announced runs, each until its delay in seconds after its time."""
-        return await self._run(lambda conn: reservations.reserve(conn, requested, delays, scope))
-
-    async def claim_reserved(
-        self, reserved: Sequence[Reservation], *, owner: str, lease: timedelta
-    ) -> dict[RunKey, Claimed]:
-        """Fire these triggers and claim their runs; give back those that cannot be decided here."""
-        return await self._run(lambda conn: reservations.claim(conn, reserved, owner=owner, lease=lease))
-
-    async def give_back(self, reserved: Sequence[Reservation]) -> None:
-        """End these reservations."""
-        await self._run(lambda conn: reservations.give_back(conn, reserved))
-
-    async def database_time(self) -> float:
-        """Return the shard's time in epoch seconds."""
-        return await self._run(reservations.database_time)
 
     async def start_poison_run(self, lease: Lease) -> bool:
         """Store that a suspected poison run starts now; return False when it must not start."""

@@ -6,8 +6,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
-from tocsin.store.attempts.records import Claimed
-from tocsin.store.secrets.reading import Secrets
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     Outcome,
@@ -26,13 +24,6 @@ class Runner(ABC):
     @abstractmethod
     async def run(self, attempt: Attempt) -> Outcome:
         """Execute an attempt to its end, within `attempt.deadline`. Raises nothing but cancellation."""
-
-    def prepare(self, claimed: Claimed, secret: bytes, secrets: Secrets) -> Any:
-        """Do before a run's time what has no effects; `run` gets the result as `attempt.preparation.work`."""
-        return None
-
-    async def warm_up(self, works: Sequence[Any]) -> None:  # noqa: B027  # not every runner has connections
-        """Open what these results of `prepare` will need in a moment. Is cancelled at their time."""
 
     def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
         """Return the coroutines that run until the worker ends."""

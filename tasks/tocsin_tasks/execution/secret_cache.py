@@ -1,9 +1,8 @@
 """Cache of the secrets of a worker's attempts, kept only in this process's memory.
 
-Values are used for FRESH_SECONDS, so a new value takes effect within that time; prepared runs read them again when
-they are due. While the shard of a secret cannot be reached,
- the last known value is used for up to KEPT_SECONDS, so that runs in other shards continue. Runs that need
-the same secrets share one read.
+Values are used for FRESH_SECONDS, so a new value takes effect within that time. While the shard of a secret cannot be
+reached, the last known value is used for up to KEPT_SECONDS, so that runs in other shards continue. Runs that need the
+same secrets share one read.
 
 Used on the executor's loop; reading blocks, so it happens in a few threads.
 """
@@ -56,29 +55,18 @@ class SecretCache:
         self._shards, self._keys = shards, keys
         self._threads = ThreadPoolExecutor(_THREADS, "secrets")
         self._known: OrderedDict[_Key, tuple[Secrets, float]] = OrderedDict()
-        self._reading: dict[_Key, tuple[asyncio.Future[Secrets], float]] = {}  # with its start
+        self._reading: dict[_Key, asyncio.Future[Secrets]] = {}
         if keys:
             for module in _NEEDED_MODULES:
                 import_module(module)
 
-    async def of(
-        self,
-        claimed: Claimed,
-        deadline: float,
-        *,
-        read_after: float = 0.0,
-        names: frozenset[str] | None = None,
-    ) -> Secrets:
-        """Return the secrets in the attempt's task, whose `names` the caller may know. Raises SecretsError.
-
-        The times are on the monotonic clock.
-        """
-        if names is None:
-            names = _names_in(claimed)
+    async def of(self, claimed: Claimed, deadline: float) -> Secrets:
+        """Return the secrets in the attempt's task; `deadline` is on the monotonic clock. Raises SecretsError."""
+        names = _names_in(claimed)
         if not names and not claimed.sent_secrets:
             return NO_SECRETS
         try:
-            task_secrets = await self._get((claimed.namespace, names), deadline, read_after)
+            task_secrets = await self._get((claimed.namespace, names), deadline)
             if not claimed.sent_secrets:
                 return task_secrets
             return task_secrets.and_also(*sent.values(self._keys, claimed.lease.key, claimed.sent_secrets))
@@ -94,15 +82,15 @@ class SecretCache:
         masked = attempt.secrets.masked
         return sent.seal(self._keys, attempt.key, masked) if masked else None
 
-    async def _get(self, key: _Key, deadline: float, read_after: float) -> Secrets:
+    async def _get(self, key: _Key, deadline: float) -> Secrets:
         cached, since = self._known.get(key, (None, 0.0))
         age = clock.monotonic() - since
-        if cached is not None and age < FRESH_SECONDS and since >= read_after:
+        if cached is not None and age < FRESH_SECONDS:
             return cached
         try:
             async with asyncio.timeout(deadline - clock.monotonic()):
                 # Shielded, because other attempts may wait for the same read.
-                return await asyncio.shield(self._read(key, read_after))
+                return await asyncio.shield(self._read(key))
         except ShardUnavailableError:
             if cached is None or age > KEPT_SECONDS:
                 raise
@@ -114,22 +102,17 @@ class SecretCache:
         self._known.clear()
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    def _read(self, key: _Key, read_after: float) -> asyncio.Future[Secrets]:
-        reading, began = self._reading.get(key, (None, 0.0))
-        if reading is None or began < read_after:
+    def _read(self, key: _Key) -> asyncio.Future[Secrets]:
+        if (reading := self._reading.get(key)) is None:
             loop = asyncio.get_running_loop()
-            began = clock.monotonic()
-            reading = loop.run_in_executor(self._threads, read, self._shards, self._keys, *key)
-            self._reading[key] = reading, began
-            reading.add_done_callback(partial(self._keep, key, began))
+            reading = self._reading[key] = loop.run_in_executor(self._threads, read, self._shards, self._keys, *key)
+            reading.add_done_callback(partial(self._keep, key, clock.monotonic()))
         return reading
 
     def _keep(self, key: _Key, began: float, finished: asyncio.Future[Secrets]) -> None:
-        is_latest = self._reading.get(key) == (finished, began)
-        if is_latest:
-            del self._reading[key]
+        del self._reading[key]
         # Reads the exception, in case no attempt waits for it any more.
-        if finished.cancelled() or finished.exception() is not None or not is_latest:
+        if finished.cancelled() or finished.exception() is not None:
             return
         self._known[key] = (finished.result(), began)
         self._known.move_to_end(key)

@@ -24,7 +24,6 @@ from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.finisher import Finisher
 from tocsin_tasks.execution.heartbeat import Heartbeat
 from tocsin_tasks.execution.pg_listener import CANCEL_CHANNEL, Notification, StartShare
-from tocsin_tasks.execution.preparer import Capacity
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.messages.strategy import Delivery
 
@@ -36,7 +35,7 @@ class ShardPath:
         self.shard = shard
         self._stores = [group.worker.open_store(shard, group.settings.shards) for _ in range(3)]
         claims, results, heartbeats = self._stores
-        self.claimer = Claimer(group, group.dispatcher, claims, group.capacity)
+        self.claimer = Claimer(group, group.dispatcher, claims)
         self.finisher = Finisher(group, results, self.claimer.has_backlog)
         self.heartbeat = Heartbeat(group.attempts, heartbeats, group.settings)
 
@@ -56,7 +55,6 @@ class SlotGroup:
         self.worker, self.settings, self.attempts = worker, worker.settings, attempts
         self.dispatcher = Dispatcher(worker, runners)
         self.starts = StartShare()
-        self.capacity = Capacity()
         self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool
         self.kind = kind
         self.queues = worker.queues_of(kind)
@@ -79,7 +77,7 @@ class SlotGroup:
 
     def claim_loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops that start attempts; a drain ends them first."""
-        return [loop for path in self.paths for loop in path.claimer.loops()]
+        return [path.claimer.claim_forever() for path in self.paths]
 
     def support_loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the loops that attempts in progress need."""

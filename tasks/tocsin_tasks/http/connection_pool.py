@@ -10,8 +10,7 @@ instead: it only takes a connection that was in use within RECENT_SECONDS.
 
 Limits: `idle_limit` idle connections in total, of which the one that has been idle for the longest time is closed
 first. A timer closes each after KEEPALIVE_SECONDS, or one second before the end of a shorter time from the server's
-`Keep-Alive` header. A connection without any request occupies a whole process of servers such as gunicorn, so it is
-closed after UNUSED_SECONDS. The number of connections in use is the number of calls, which the caller limits.
+`Keep-Alive` header. The number of connections in use is the number of calls, which the caller limits.
 """
 
 from __future__ import annotations
@@ -20,16 +19,15 @@ import asyncio
 import re
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext
 
 from tocsin import clock
-from tocsin_tasks.http.address_guard import GuardedNetwork, TargetRefusedError
+from tocsin_tasks.http.address_guard import GuardedNetwork
 from tocsin_tasks.http.connection import Connection, ResponseError, ResponseReceiver
 from tocsin_tasks.http.handshake_queue import HandshakeQueue
 from tocsin_tasks.http.target import Origin
 
 KEEPALIVE_SECONDS = 4.0  # many servers close after 5
-UNUSED_SECONDS = 0.75
 CLOSE_INTERVAL = 0.25  # seconds
 RACE_SECONDS = 1.0
 RECENT_SECONDS = 0.5
@@ -44,7 +42,6 @@ class ConnectionPool:
         self._idle: OrderedDict[Connection, Origin] = OrderedDict()  # the longest idle first
         self._by_origin: dict[Origin, list[Connection]] = {}
         self._handshakes = HandshakeQueue()
-        self._warming_up: set[Origin] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -86,22 +83,6 @@ class ConnectionPool:
         finally:
             if is_encrypted:
                 self._handshakes.leave(origin)
-
-    async def warm_up(self, origin: Origin, count: int) -> None:
-        """Open connections until the origin has this many fresh idle ones. A later call will report any error."""
-        recently = clock.monotonic() - RECENT_SECONDS
-        idle = sum(connection.idle_since > recently for connection in self._by_origin.get(origin, ()))
-        if origin in self._warming_up or idle >= count:
-            return
-        self._warming_up.add(origin)
-        try:
-            await asyncio.gather(*(self._open_idle(origin) for _ in range(count - idle)))
-        finally:
-            self._warming_up.discard(origin)
-
-    async def _open_idle(self, origin: Origin) -> None:
-        with suppress(TargetRefusedError, ResponseError, OSError):
-            self._put_back(origin, await self._network.connect(Connection, origin), UNUSED_SECONDS)
 
     def close(self) -> None:
         """Close all idle connections."""

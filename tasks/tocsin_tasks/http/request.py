@@ -21,7 +21,7 @@ from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
 from tocsin_tasks.http.client_tls import client_context, extended_context
 from tocsin_tasks.http.oauth import Grant
-from tocsin_tasks.http.target import Hop, Origin, Target, target_of
+from tocsin_tasks.http.target import Hop, Target, target_of
 
 _DEFAULTS = {"User-Agent": f"tocsin/{__version__}", "Accept": "*/*", "Accept-Encoding": "identity"}
 _UNSENDABLE = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")  # in a header line
@@ -47,9 +47,7 @@ class Requests:
     grant: Grant | None = None
     tls: ssl.SSLContext | None = None
     body = b""
-    is_repeatable = False  # a request may be sent again after a broken connection
     _authorization: str | None = None
-    _built: tuple[Target, bytes] | None = None  # of the first request
     _job: Mapping[str, str] = MappingProxyType({})  # the task's headers
 
     def __init__(
@@ -102,25 +100,10 @@ class Requests:
         """Use this access token for all further requests."""
         self._authorization = f"Bearer {token}"
 
-    def build_first(self, target: Target) -> None:
-        """Build the head of the first request, so that `request` only has to sign it."""
-        self._built = target, self._head(self.first, target)
-
-    @property
-    def first_origin(self) -> Origin | None:
-        """Return the origin that the first request connects to, if its head is built."""
-        if self._built is None:
-            return None
-        return self._built[0].origin._replace(tls=self.tls) if self.tls else self._built[0].origin
-
-    def built_target(self, hop: Hop) -> Target | None:
-        """Return the target of this hop, if its head is built."""
-        return self._built[0] if self._built and hop is self.first else None
-
     def request(self, hop: Hop, target: Target) -> bytes:
         """Build and sign the request of this hop. An untrusted hop gets no headers and no credentials of the task."""
         body = self.body if hop.with_body else b""
-        head = self._built[1] if self._built and hop is self.first else self._head(hop, target)
+        head = self._head(hop, target)
         if hop.trusted and self._keys:
             second = int(clock.now().timestamp())
             signature = sign(

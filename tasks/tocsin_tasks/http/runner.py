@@ -12,12 +12,9 @@ With `completion: poll` a target that responded with 202 is polled until its wor
 
 from __future__ import annotations
 
-import asyncio
 import os
 import ssl
-from collections import Counter
-from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Any
@@ -39,7 +36,6 @@ from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.claimed_rows import CACHED_TASK
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
-from tocsin.store.secrets.reading import Secrets
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
@@ -64,8 +60,6 @@ from tocsin_tasks.http.request import Requests, UnsendableError, post_request
 from tocsin_tasks.http.response import Response, parse_retry_after
 from tocsin_tasks.http.target import Hop, Origin, Target, next_hop, target_at
 
-WARM_CONNECTIONS, WARM_PER_HOST = 128, 32  # most connections that are opened before a burst
-CALLS_PER_CONNECTION = 8
 RETURN_DELAY = timedelta(seconds=1)  # of a run whose host accepts no connections
 TOKEN_BYTES = 1_048_576  # limit for a response of a token endpoint
 
@@ -104,35 +98,14 @@ class HttpRunner(Runner):
         self._connections.close()
         self._network.close()
 
-    def prepare(self, claimed: Claimed, secret: bytes, secrets: Secrets) -> tuple[HttpTask, Requests]:
-        """Build the first request, except for its signature. Raises ValueError, BadCertificateError."""
-        task = _task_of(claimed)
-        assert task is not None
-        callback = self._callback(claimed, secret) if task.completion == "callback" else {}
-        outgoing = Requests(task, claimed, keys=self._keys, callback=callback, secrets=secrets.values)
-        if outgoing.grant is None:
-            with suppress(TargetRefusedError, ValueError):  # the call reports them
-                outgoing.build_first(self._checked_target(outgoing.first.url))
-        outgoing.is_repeatable = _is_repeatable(claimed)
-        return task, outgoing
-
-    async def warm_up(self, works: Sequence[tuple[HttpTask, Requests]]) -> None:
-        """Open connections to the origins with the most calls, because a TLS handshake costs as much as ten calls."""
-        calls = Counter(outgoing.first_origin for _, outgoing in works)
-        openings, remaining = [], WARM_CONNECTIONS
-        for origin, count in calls.most_common(WARM_CONNECTIONS):
-            connections = min(count // CALLS_PER_CONNECTION, WARM_PER_HOST, remaining)
-            if origin is not None and connections:
-                openings.append(self._connections.warm_up(origin, connections))
-                remaining -= connections
-        await asyncio.gather(*openings)
-
     async def run(self, attempt: Attempt) -> Outcome:
         """Make the call. Raises nothing but cancellation."""
         claimed, secrets, attempt.has_effects = attempt.claimed, attempt.secrets, False
         try:
-            work = attempt.preparation and attempt.preparation.work
-            task, outgoing = work or self.prepare(claimed, attempt.secret, secrets)
+            task = _task_of(claimed)
+            assert task is not None
+            callback = self._callback(claimed, attempt.secret) if task.completion == "callback" else {}
+            outgoing = Requests(task, claimed, keys=self._keys, callback=callback, secrets=secrets.values)
             if outgoing.pair is not None:
                 attempt.secrets = secrets = secrets.and_also(outgoing.pair)
         except BadCertificateError as error:
@@ -227,7 +200,7 @@ class HttpRunner(Runner):
         redirects_left = task.max_redirects
         while hop is not None:
             response.url = hop.url
-            target = outgoing.built_target(hop) or self._checked_target(hop.url)
+            target = self._checked_target(hop.url)
             if task.follow_redirects:
                 response.follow = partial(_following, hop, redirects_left, task, has_body=bool(outgoing.body))
             origin, request = target.origin, outgoing.request(hop, target)
@@ -241,7 +214,7 @@ class HttpRunner(Runner):
                 request,
                 response,
                 head_only=hop.method == "HEAD",
-                is_repeatable=outgoing.is_repeatable,
+                is_repeatable=_is_repeatable(attempt.claimed),
                 opening=opening,
             )
             hop, redirects_left = response.next, redirects_left - 1

@@ -1,8 +1,7 @@
 """Convert Celery messages to deliveries in the `Task.Strategy` hook, which bypasses Celery's request and pool.
 
-The arguments of a message are a run and its attempt: `[run_id, attempt]`; an announcement also has the keywords
-`notBefore` and `runs`. They are parsed with the standard JSON parser,
- because kombu's parser converts some dictionaries to objects. A message that cannot be read is rejected
+The arguments of a message are a run and its attempt: `[run_id, attempt]`. They are parsed with the standard JSON parser,
+because kombu's parser converts some dictionaries to objects. A message that cannot be read is rejected
 without requeue, logged, counted and stored for operators; if its run exists, the sweep publishes it again.
 
 Nearly all messages take a shorter way: `frame_handler` reads the form that tocsin's nodes write straight from AMQP
@@ -18,9 +17,8 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from math import isfinite
 from typing import Any
 from uuid import UUID
 
@@ -30,7 +28,6 @@ from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.security.callback_token import lease_token
-from tocsin.store.attempts.reservations import Reservation
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin_tasks.messages.acknowledgements import Verdict
@@ -59,10 +56,6 @@ class Delivery:
     notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
     arrived: float = field(default_factory=clock.monotonic)
-    announced: Sequence[RunKey] = ()  # runs to prepare; they may start at `not_before` (epoch seconds)
-    not_before: float = 0.0
-    reservation: Reservation | None = None  # of a prepared run; see `execution/preparer.py`
-    preparation: Any = None  # its `Preparation`
 
     @property
     def queue(self) -> str:
@@ -97,15 +90,6 @@ def read(message: Any, kind: str = "") -> Delivery | None:
         return None
     try:
         match json.loads(body):
-            case [_, {"notBefore": float(not_before), "runs": [_, *_] as run_ids}, *_] if isfinite(
-                not_before
-            ):
-                keys = [key for run_id in run_ids if (key := parse_run_id(str(run_id)))]
-                if len(keys) < len(run_ids):
-                    return None
-                return Delivery(
-                    message=message, key=keys[0], attempt=1, announced=keys, not_before=not_before
-                )
             case [[str(text), int(attempt)], *_] if 1 <= attempt <= ATTEMPTS and not isinstance(
                 attempt, bool
             ):

@@ -21,7 +21,6 @@ def shared_deployment(databases: Databases, template_database: str) -> Iterator[
 
 @pytest.fixture
 def tocsin(shared_deployment: Deployment) -> Deployment:
-    shared_deployment.has_lead = False
     shared_deployment.reset()
     return shared_deployment
 

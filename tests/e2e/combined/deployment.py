@@ -26,8 +26,8 @@ from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message
-from tocsin.model.status import Reason, Tier
-from tocsin.store.attempts import leases, reservations
+from tocsin.model.status import Reason
+from tocsin.store.attempts import leases
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.concurrency.permits import home_of
@@ -36,7 +36,7 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
 from tocsin.store.schema import days
 from tocsin.store.shards import Shard, async_connections, connect, engine_for
-from tocsin.store.triggers import firing, lead, partitions
+from tocsin.store.triggers import firing, partitions
 from tocsin.store.triggers.plans import PlanCache
 from tocsin.store.workflows import workflow_tasks
 from tocsin.workflows.history.events import ENDINGS, Event, Kind
@@ -48,7 +48,6 @@ SECOND, MINUTE, HOUR, DAY = (timedelta(**{unit: 1}) for unit in ("seconds", "min
 RETENTION_DAYS = 2
 RETRY_DELAY = 2 * HOUR
 WORKFLOW = {"workflow": {"name": "flows.simulated"}}
-WORKER_SCOPE = reservations.Scope(queues=[(tier, "default") for tier in Tier])
 _LEASE = 1000 * DAY
 # Changes whenever a service has changed something that another one reacts to.
 _STATE = """
@@ -79,8 +78,7 @@ class Loop:
 class Deployment:
     """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt.
 
-    A job with `task=WORKFLOW` behaves in the same way, and stores a minimal history, so it can be repaired. With
-    `has_lead`, the worker prepares the next run of every job that allows it, however far away it is.
+    A job with `task=WORKFLOW` behaves in the same way, and stores a minimal history, so it can be repaired.
     """
 
     def __init__(self, settings: Settings, http: TestClient, clock: DrivenClock) -> None:
@@ -90,8 +88,6 @@ class Deployment:
         self._worker = self._runner.run(async_connections.connect(settings.database_url))
         self.loop = Loop(settings.shards.shards[0])
         self.requests: set[tuple[str, str]] = set()
-        self.has_lead = False
-        self.prepared_starts = 0
         self._make_services([self.loop])
         self.reset()
 
@@ -124,7 +120,6 @@ class Deployment:
         self.available = inf  # seconds for which the worker has been there
         self._pools: dict[RunKey, str] = {}  # of the last message of each run; the worker serves `default`
         self._running: dict[RunKey, Claimed] = {}
-        self.prepared: list[reservations.Reservation] = []
         self.plans = PlanCache(retention=RETENTION_DAYS * DAY)
         self._own(home_of("default"))
 
@@ -238,38 +233,10 @@ class Deployment:
 
     def settle(self) -> None:
         """Let the node and the worker take turns until neither has anything to do."""
-        self.start_prepared(self.clock.now)
         self.node()
         while self.work():
             self.node()
         self.levels.run_round()
-        if self.has_lead:
-            self.prepare()
-
-    def prepare(self) -> None:
-        """Let the node announce the next time of each schedule, and the worker reserve it."""
-        owned = list(self.loop.epochs)
-        for burst in lead.bursts(self.db, owned, size=1, earliest=0, latest=_LEASE.total_seconds()):
-            runs = lead.announce(self.db, self.plans, owned, burst.instant, announced=set())
-            requested = [Lease(key=run.key, attempt=1, token=uuid4()) for run in runs]
-            self.prepared += self._runner.run(
-                reservations.reserve(self._worker, requested, [1] * len(requested), WORKER_SCOPE)
-            )
-
-    def start_prepared(self, until: datetime) -> list[Claimed]:
-        """Let the worker claim the prepared runs that it takes to be due, or give them back if it stops."""
-        due = [run for run in self.prepared if run.claimed.scheduled_at <= until or not self.has_worker]
-        self.prepared = [run for run in self.prepared if run not in due]
-        if not due:
-            return []
-        if not self.has_worker:
-            self._runner.run(reservations.give_back(self._worker, due))
-            return []
-        claims = self._runner.run(reservations.claim(self._worker, due, owner="w-1", lease=_LEASE))
-        self.prepared_starts += len(claims)
-        self.calls += claims.values()
-        self._running |= claims
-        return list(claims.values())
 
     def node(self) -> None:
         before = None

@@ -523,16 +523,6 @@ def test_five_sequences_agree_with_the_model(tocsin: Deployment) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.ci_cases("22-3")
-@pytest.mark.parametrize(("number", "sequences"), [(22, 3), *((number, 25) for number in range(300, 320))])
-def test_sequences_with_a_lead_agree_with_the_model(tocsin: Deployment, number: int, sequences: int) -> None:
-    tocsin.has_lead, tocsin.prepared_starts = True, 0
-    assert check(tocsin, number, sequences)["sequence"] >= sequences
-    print(f"\nprepared starts: {tocsin.prepared_starts}")
-    assert tocsin.prepared_starts > 0
-
-
-@pytest.mark.slow
 def test_backlog_under_skip_agrees_with_the_model(tocsin: Deployment) -> None:
     """Few random sequences have a late run that outlasts the period while other runs wait."""
     fields = {

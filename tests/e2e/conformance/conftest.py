@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.e2e.conformance.http_target import http_target
-from tests.e2e.conformance.kinds import HTTP_COMPLETIONS, KINDS, Kind, Work
+from tests.e2e.conformance.kinds import KINDS, Kind, Work
 from tests.support.paths import APPS
 from tests.support.platform import Platform
 from tests.tasks.containers.conftest import engine  # noqa: F401
@@ -36,7 +36,6 @@ def platform(databases, template_database, new_broker, tmp_path_factory) -> Iter
         "TOCSIN_POLICY_FILE": str(policy),
         "TOCSIN_SECRET_KEY": "k" * 32,
         "TOCSIN_BODY_LIMIT": "8000000",
-        "TOCSIN_MIN_BURST": "1",
     }
     with new_broker() as broker, Platform(databases.server.url_of(name), broker, **settings) as running:
         running.node()
@@ -52,11 +51,10 @@ def platform(databases, template_database, new_broker, tmp_path_factory) -> Iter
 
 @pytest.fixture(
     scope="module",
-    params=[pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in KINDS]
-    + [pytest.param(f"{name}+lead", marks=pytest.mark.long) for name in (*HTTP_COMPLETIONS, "celery")],
+    params=[pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in KINDS],
 )
 def kind(request, platform: Platform) -> Iterator[Kind]:
-    name, _, lead = request.param.partition("+")
+    name = request.param
     with ExitStack() as stack:
         if name == "celery":
             command = [
@@ -70,7 +68,7 @@ def kind(request, platform: Platform) -> Iterator[Kind]:
             stack.enter_context(platform.worker(TOCSIN_DOCKER_URL=request.getfixturevalue("engine").url))
         elif name == "kubernetes":
             stack.enter_context(platform.worker(**worker_settings(request.getfixturevalue("kubernetes"))))
-        yield Kind(name, platform, stack.enter_context(http_target()), has_lead=bool(lead))
+        yield Kind(name, platform, stack.enter_context(http_target()))
 
 
 @pytest.fixture

@@ -7,14 +7,12 @@ import secrets
 import signal
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
-from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 from tests.support.docker import IMAGE
-from tests.support.patience import eventually, growing_limits
+from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.tasks.kubernetes.team import container, template
 
@@ -30,7 +28,6 @@ class Kind:
     platform: Platform
     target_url: str
     poll_interval: str = "1s"
-    has_lead: bool = False  # its runs are scheduled, and prepared before their time
 
     def task(self, script: str, text: str = "") -> dict[str, Any]:
         """Return a task that executes the script, with the text in its variable INPUT."""
@@ -65,21 +62,7 @@ class Kind:
 
     def start(self, script: str, text: str = "", **fields: Any) -> str:
         """Create and run a job, and return the run's ID."""
-        if not self.has_lead:
-            return self.platform.trigger(self.create(script, text, **fields))
-        for seconds in growing_limits():
-            at = self.platform.now() + timedelta(seconds=seconds + 0.5)
-            job = self.create(script, text, schedule={"at": at.isoformat()}, **fields)
-            if self.platform.wait(partial(self._is_reserved, job, at)) == "reserved":
-                return str(self.platform.wait(partial(self.platform.runs, job))[0]["runId"])
-            self.platform.client.delete(f"/jobs/{job}", params={"runs": "cancel"}).raise_for_status()
-        raise AssertionError("unreachable")
-
-    def _is_reserved(self, job: str, at: datetime) -> str | None:
-        query = "SELECT FROM triggers WHERE job_id = %s AND kind = 'schedule' AND fire_at > scheduled_at"
-        if self.platform.database.execute(query, (job[4:],)).rowcount:
-            return "reserved"
-        return "too late" if self.platform.now() > at - timedelta(seconds=0.3) else None
+        return self.platform.trigger(self.create(script, text, **fields))
 
 
 class Work:

@@ -260,50 +260,15 @@ def test_slow_https_target_gets_all_calls_concurrently(
     assert asyncio.run(main()) == [b"ok"] * BURST
 
 
-def test_connection_that_was_opened_ahead_can_close_unused() -> None:
-    async def main() -> list[dict]:
-        errors: list[dict] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
-        async with await asyncio.start_server(Server(), "127.0.0.1", 0) as listener:
-            pool = ConnectionPool(GuardedNetwork(parse_egress(LOOPBACK)), idle_limit=10)
-            await pool.warm_up(Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1]), 1)
-            pool.close()
-            reported = asyncio.Event()
-            asyncio.get_running_loop().call_soon(reported.set)  # after the transport has reported its end
-            await reported.wait()
-            return errors.copy()
-
-    assert asyncio.run(main()) == []
-
-
-def test_calls_use_the_connections_that_were_opened_ahead() -> None:
-    async def main() -> None:
-        server = Server()
-        async with await asyncio.start_server(server, "127.0.0.1", 0) as listener:
-            pool = ConnectionPool(GuardedNetwork(parse_egress(LOOPBACK)), idle_limit=10)
-            origin = Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1])
-            await asyncio.gather(pool.warm_up(origin, 3), pool.warm_up(origin, 3))  # as two shards do
-            assert len(pool) == 3
-            request = b"GET / HTTP/1.1\r\n\r\n"
-            await asyncio.gather(*(pool.call(origin, request, Heard(), head_only=False) for _ in range(3)))
-            assert server.connections == 3
-            pool.close()
-
-    asyncio.run(main())
-
-
-@pytest.mark.parametrize("is_used", [False, True])
-def test_idle_connection_is_closed_without_a_further_call(monkeypatch, is_used: bool) -> None:
-    monkeypatch.setattr(connection_pool, "KEEPALIVE_SECONDS" if is_used else "UNUSED_SECONDS", 0.01)
+def test_idle_connection_is_closed_without_a_further_call(monkeypatch) -> None:
+    monkeypatch.setattr(connection_pool, "KEEPALIVE_SECONDS", 0.01)
 
     async def main() -> None:
         async with await asyncio.start_server(Server(), "127.0.0.1", 0) as listener:
             pool = ConnectionPool(GuardedNetwork(parse_egress(LOOPBACK)), idle_limit=10)
             origin = Origin("http", "127.0.0.1", listener.sockets[0].getsockname()[1])
             request = b"GET / HTTP/1.1\r\n\r\n"
-            await (
-                pool.call(origin, request, Heard(), head_only=False) if is_used else pool.warm_up(origin, 1)
-            )
+            await pool.call(origin, request, Heard(), head_only=False)
             await until(lambda: len(pool) == 0)
 
     asyncio.run(main())

@@ -81,32 +81,6 @@ def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
     )
 
 
-def first_attempt_of(row: Any, lease: Lease) -> Claimed:
-    """Return the attempt of a row of `reservations.RESERVE`, as it is at its scheduled time."""
-    skips_overlap = row.overlap == Overlap.SKIP
-    return Claimed(
-        lease=lease,
-        job_name=row.name,
-        job=_decoded(row.job) if row.job else _NOTHING,
-        task=job_task(row),
-        task_text=_cache_key(row),
-        retry_policy=_decoded(row.retry_policy),
-        timeout=row.timeout_us / 1e6,
-        blocks_others=row.limited,
-        cancel_requested=False,
-        lateness=0.0,
-        owner=row.owner,
-        time_zone=row.time_zone,
-        namespace=row.namespace,
-        pool=row.pool,
-        is_scheduled=True,
-        skips_overlap=skips_overlap,
-        next_run_in=(row.next_at - lease.key.scheduled_at).total_seconds()
-        if skips_overlap and row.next_at
-        else 0.0,
-    )
-
-
 def _cache_key(row: Any) -> str:
     return "" if row.json_body is not None or len(row.task) > CACHED_TASK else str(row.task)
 

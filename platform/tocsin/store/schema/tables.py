@@ -148,7 +148,7 @@ next_times = Table(
     Column("spec_id", BigInteger, nullable=False),
     Column("next_at", Instant),  # NULL: the schedule ends
     PrimaryKeyConstraint("scheduled_at", "spec_id"),
-    comment="Times that follow those of announced runs, so that workers can advance their triggers",
+    comment="Used only by nodes and workers of 0.5.0, which prepare bursts",
 )
 
 

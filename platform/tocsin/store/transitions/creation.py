@@ -15,9 +15,8 @@ A run under a shared concurrency limit (its job has a concurrency key or a rate,
 inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases it.
 """
 
-from tocsin.store.run_sql import accounts, time_limits
+from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.routing import LIMIT_KEY
-from tocsin.store.run_sql.trigger_times import IS_RESERVED, MAX_DELAY
 from tocsin.store.shards.wakeups import START_CHANNEL
 
 NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
@@ -192,41 +191,6 @@ SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job
 FROM ready r WHERE (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
 UNION ALL
 SELECT 'due', count(*), NULL, {NO_RUN} FROM ready
-"""
-
-# Locks the triggers that a worker has reserved. Any edit, pause or deletion of the job has changed their key or version.
-RESERVED = f"""reserved AS MATERIALIZED (
-    SELECT k.n, k.token, k.next, t.*
-    FROM unnest(%(partitions)s::int2[], %(fire_times)s::timestamptz[], %(jobs)s::uuid[], %(versions)s::int4[], %(tokens)s::uuid[],
-                %(nexts)s::timestamptz[]) WITH ORDINALITY AS k (partition_id, fire_at, job_id, version, token, next, n)
-    CROSS JOIN LATERAL (
-        SELECT t.ctid AS row, t.partition_id, t.job_id, t.scheduled_at, t.job_version, t.limited
-        FROM triggers t WHERE t.partition_id = k.partition_id AND t.fire_at = k.fire_at AND t.job_id = k.job_id
-          AND t.job_version = k.version AND {IS_RESERVED} FOR UPDATE SKIP LOCKED) t
-)"""
-# Index: as FIRE_IDLE. Does for the reserved triggers that are due what FIRE_IDLE and `attempts.CLAIM` do, with one
-# version of each run. Returns the time, and the positions of the claimed runs.
-FIRE_RESERVED = f"""
-WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), {RESERVED}, ready AS MATERIALIZED (
-    SELECT d.*, j.*, c.now FROM clock c, reserved d CROSS JOIN LATERAL (
-        SELECT j.tier, j.task_kind, j.jitter_us AS job_jitter_us, j.updated_at,
-               least({time_limits.timeout("j")}, {time_limits.total("j")}) AS timeout
-        FROM jobs j, (SELECT NULL::jsonb AS own) r
-        WHERE j.partition_id = d.partition_id AND j.job_id = d.job_id AND j.version = d.job_version OFFSET 0
-    ) j
-    WHERE c.now BETWEEN d.scheduled_at AND d.scheduled_at + interval '{MAX_DELAY} s'
-      AND NOT EXISTS (SELECT FROM shard_identity WHERE halted_at IS NOT NULL) AND (NOT d.limited OR {_IS_IDLE})
-), fired AS (
-    INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, limited,
-                      created_at, fired_at, started_at, attempt_started_at, deadline_at, lease_owner, lease_token,
-                      lease_expires_at, account)
-    SELECT partition_id, job_id, scheduled_at, 'running', 'schedule', 1, job_version, tier, task_kind, limited,
-           now, now, now, now, now + timeout, %(owner)s, token, now + %(lease)s, CASE WHEN limited THEN '[]'::jsonb END
-    FROM ready
-    ON CONFLICT DO NOTHING
-    RETURNING lease_token
-), {_ADVANCE_READY}
-SELECT date_part('epoch', now), ARRAY(SELECT n FROM ready WHERE (token IN (SELECT lease_token FROM fired)) IS TRUE) FROM clock
 """
 
 # Index: runs_pkey of the day. For the triggers that FIRE_IDLE has left. These runs always have an account,

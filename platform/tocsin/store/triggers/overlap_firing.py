@@ -36,12 +36,13 @@ from tocsin.clock import to_micros
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_requested
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.store import earlier_releases
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema import live_runs
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import cancellation, creation, queueing
-from tocsin.store.triggers import lead, skip_backlog, sql
+from tocsin.store.triggers import skip_backlog, sql
 from tocsin.store.triggers.partitions import QueuedRun, queued_run
 from tocsin.store.triggers.plans import PlanCache
 from tocsin.store.triggers.skip_backlog import Backlog, JobKey
@@ -194,7 +195,7 @@ def fire_with_overlap_policy(
 def _end_reservations(
     conn: Connection, triggers: Sequence[_Trigger], now: datetime, result: OverlapResult
 ) -> list[_Trigger]:
-    """Keep workers from starting prepared runs of jobs that have another run to admit; return the triggers to fire.
+    """Keep workers of 0.5.0 from firing the jobs that have another run to admit; return the triggers to fire.
 
     If a worker is starting such a run right now, the other run stays due until it can be counted.
     """
@@ -202,7 +203,7 @@ def _end_reservations(
     for trigger in triggers:
         jobs_by_kind[trigger.kind].add((trigger.partition, trigger.job_id))
     # This transaction fires the schedules that it has locked.
-    due_times = lead.withdraw(conn, jobs_by_kind[TriggerKind.RUN] - jobs_by_kind[TriggerKind.SCHEDULE])
+    due_times = earlier_releases.end_reservations(conn, jobs_by_kind[TriggerKind.RUN] - jobs_by_kind[TriggerKind.SCHEDULE])
     result.advanced += [(partition, at or now + _RETRY_LOCKED) for (partition, _), at in due_times.items()]
     return [t for t in triggers if due_times.get((t.partition, t.job_id), now) is not None]
 

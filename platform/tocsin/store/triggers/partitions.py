@@ -33,15 +33,8 @@ Owned = Mapping[int, int]  # partition → the epoch this node holds
 ALL_TIME = datetime.min.replace(tzinfo=UTC)  # lower bound of a complete scan
 
 
-class Announcement(Struct, frozen=True):
-    """Runs that workers may prepare, and start at `not_before` (epoch seconds); see `lead`."""
-
-    not_before: float
-    run_ids: list[str]
-
-
 class QueuedRun(Struct, frozen=True, kw_only=True):
-    """Run that must now reach the broker: it is committed as queued, or is the first one of an announcement."""
+    """Run that is committed as queued, and must now reach the broker."""
 
     partition: int
     job_id: UUID
@@ -56,7 +49,6 @@ class QueuedRun(Struct, frozen=True, kw_only=True):
         False  # it was not meant to start at its scheduled time, so its lag is not measured
     )
     quiet: bool = False  # uses the second queue of its tier; see `beatshard/publishing/publisher.py`
-    announcement: Announcement | None = None
 
     @property
     def run_id(self) -> str:

@@ -151,10 +151,6 @@ class PlanCache:
         """Return `previous_time` for the schedule of a spec."""
         return previous_time(self._specs[spec_id].schedule, at)
 
-    def window(self, spec_id: int) -> float:
-        """Return the catch-up window of a spec in seconds."""
-        return self._specs[spec_id].catch_up.window_sec
-
     def _load(self, conn: psycopg.Connection[Any], spec_ids: set[int]) -> None:
         missing = [spec_id for spec_id in spec_ids if spec_id is not None and spec_id not in self._specs]
         if not missing:

@@ -28,7 +28,6 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.runs.output import Output
 from tocsin.store.schema import days, old_rows, tables
 from tocsin.store.shards import async_connections, connect, engine_for
-from tocsin.store.triggers import lead
 from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
@@ -118,8 +117,6 @@ class Installation:
         parking.revoke_stamped(self.db, [f"day={day}"], parking.Scope("default", "celery"), now)
         (cancelled,) = releasing.claim(self.db, 10, 1000)
         releasing.record(self.db, [cancelled.delivery(None, is_final=True)])
-        partitions = list(self.node.loops[0].epochs)
-        assert lead.announce(self.db, PlanCache(), partitions, now + HOUR, announced=set())
         for quarter in range(4):
             self.call("POST", f"/jobs/name:pausing/{'resume' if quarter % 2 else 'pause'}", reason="test")
             self.clock.advance(6 * HOUR - 6 * timedelta(seconds=20))

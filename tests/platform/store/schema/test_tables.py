@@ -51,7 +51,7 @@ def test_every_table_moves_with_its_partition_or_is_tied_to_a_database() -> None
         "maintenance_windows",
         "delayed_stamp_revocations",
         "specs",
-        "next_times",  # without them, runs only lose their lead
+        "next_times",  # only processes of 0.5.0 use it
         "overflow",  # messages, which a worker passes to the shard of their run
         "old_live_runs",  # the triggers of `runs` write it in each shard
     )
