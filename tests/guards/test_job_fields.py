@@ -31,6 +31,7 @@ from tocsin.model.tasks.time_variables import fill_task
 from tocsin.model.template import map_texts
 from tocsin.model.workflow_limits import has_attempts
 from tocsin_cli.files.defaults import with_defaults
+from tocsin_tasks.celery_tasks.producers import PipelinedProducer
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 from tocsin_tasks.containers import spec
 from tocsin_tasks.http.request import Requests
@@ -99,13 +100,12 @@ def spellings(field: str) -> Iterator[Any]:
 
 
 def celery_message(task: Any) -> Any:
-    with Celery(broker="memory://", set_as_current=False) as app, app.producer_or_acquire() as producer:
-        messages = []
+    with Celery(broker="memory://", set_as_current=False) as app:
+        messages, producer = [], PipelinedProducer(app)
         producer.publish = lambda body, **fields: messages.append((body, fields | {"reply_to": None}))
         CeleryRunner(Settings())._send_by_name(
             app, task, CLAIM.scheduled_at, {}, producer=producer, task_id="a"
         )
-        del producer.publish
     return messages
 
 

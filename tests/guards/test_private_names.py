@@ -28,6 +28,7 @@ PRIVATE = {
         "_timer_handle_cancelled",
     ),
     "asyncio.futures": ("_exception", "_log_traceback", "_loop"),
+    "asyncio.sslproto": ("_get_app_transport",),
     "typing": ("_name",),
     "anyio._backends._asyncio": ("_deliver_cancellation", "_child_scopes", "_host_task"),
     "celery.app.base": ("_connection",),
@@ -76,7 +77,7 @@ REPLACED = {
     "django_celery_beat.models": ("save",),
     "kazoo.protocol.connection": ("_invoke",),
     "kombu.transport.pyamqp": ("qos_semantics_matches_spec",),
-    "kombu.transport.redis": ("_put",),
+    "kombu.transport.redis": ("_put", "conn_or_acquire"),
 }
 # Attributes and events that are meant to get a function, and the hash that `_GatheringFuture` inherits.
 HOOKS = {

@@ -18,6 +18,7 @@ from celery.beat import ScheduleEntry, Scheduler
 from kombu.messaging import Producer
 from kombu.utils.json import dumps, loads
 
+from tocsin import clock
 from tocsin.model.tasks.celery_task import ROW_NAME, CeleryTask, job_of_entry
 
 _KEYS = ("task", "schedule", "args", "kwargs", "options", "relative")
@@ -44,7 +45,7 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
         if name is None:
             return None
         fields = dict(entries[name] if name in entries else self._defaults[name])
-        return self.Entry(name=name, app=self.app, **{key: fields[key] for key in _KEYS if key in fields})
+        return self._entry(name=name, **{key: fields[key] for key in _KEYS if key in fields})
 
     def of_row(self, task: CeleryTask, schedule: Any) -> ScheduleEntry:
         """Return the entry that django-celery-beat would send for a row. Sentry's monitors read its `schedule`."""
@@ -56,15 +57,18 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
             "expires": task.expires_at or task.expires_sec,
             "headers": dict(task.headers),
         }
-        return self.Entry(
+        return self._entry(
             name=task.headers[ROW_NAME],
-            app=self.app,
             task=task.name,
             schedule=schedule,
             args=_typed(task.args),
             kwargs=_typed(task.kwargs),
             options={name: value for name, value in options.items() if value is not None},
         )
+
+    def _entry(self, **fields: Any) -> ScheduleEntry:
+        # Without a last run, Celery would read the app's clock and time zone, which is slow.
+        return self.Entry(app=self.app, last_run_at=clock.now(), **fields)
 
     def send(self, entry: ScheduleEntry, scheduled_at: datetime, producer: Producer, **options: Any) -> None:
         """Send the entry's task as celery beat does. `options` are added to those of the entry. Raises its errors."""

@@ -1,7 +1,8 @@
 """Rows of django-celery-beat, read again just before their tasks are sent.
 
 A row's job is a copy that may be seconds old. So a run is not sent if its row was deleted, disabled or given other
-times meanwhile, and otherwise it has the row's present task, arguments and options.
+times meanwhile, and otherwise it has the row's present task, arguments and options. One query also reads the rows of
+the tasks that are sent next.
 
 Weakness: while Django's database does not respond within TIMEOUT, or in a worker without the project, the copy is
 sent.
@@ -12,16 +13,21 @@ from __future__ import annotations
 import json
 import logging
 import sys
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
+from math import inf
 from typing import Any
 
 from celery import schedules
 
+from tocsin import clock
 from tocsin.model.tasks.celery_task import MAX_EXPIRY, NOT_SENT, ROW_JOB, ROW_NAME, CeleryTask
 
 log = logging.getLogger(__name__)
 TIMEOUT = 1.0  # seconds
+FRESH_SECONDS = 0.25  # for which a row that was read ahead is used
+ROWS_AHEAD = 100
 _CRON_FIELDS = ("minute", "hour", "day_of_month", "month_of_year", "day_of_week")
 
 
@@ -39,7 +45,10 @@ def _row_changed(change: str) -> WithdrawnError:
 class CurrentRows:
     """Reader of rows, with a thread of its own: a locked table must not delay other tasks."""
 
-    def __init__(self) -> None:
+    def __init__(self, next_jobs: Callable[[int], list[str]]) -> None:
+        """`next_jobs` returns the names of up to this many jobs whose tasks wait to be sent."""
+        self._next_jobs = next_jobs
+        self._rows: dict[int, tuple[Any, float]] = {}  # by key: the row or None, and the time of its query
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="django-row")
         self._overdue: Future[Any] | None = None
         self._is_failing = False
@@ -53,23 +62,15 @@ class CurrentRows:
 
         `schedule` is the job's, as a schedule of Celery; None if the job runs once.
         """
-        pk = job_name.removeprefix(ROW_JOB)
+        pk = _key_of(job_name)
         registry = getattr(sys.modules.get("django.apps"), "apps", None)
-        if not (
-            pk.isdecimal() and registry and registry.ready and registry.is_installed("django_celery_beat")
-        ):
+        if pk is None or not (registry and registry.ready and registry.is_installed("django_celery_beat")):
             return copy
-        if self._overdue is not None and not self._overdue.done():
-            return copy
-        reading = self._thread.submit(_read, int(pk))
-        try:
-            row = reading.result(TIMEOUT)
-        except Exception as error:  # of any database driver
-            if not self._is_failing:
-                log.warning("django_row_unreadable job=%s error=%r: its last copy is sent", job_name, error)
-            self._overdue, self._is_failing = reading, True
-            return copy
-        self._is_failing = False
+        row, read_at = self._rows.pop(pk, (None, -inf))
+        if clock.monotonic() - read_at > FRESH_SECONDS:
+            if (rows := self._read_with_next(job_name, pk)) is None:
+                return copy
+            row = rows.get(pk)
         if row is None or not row.enabled:
             raise _row_changed("was deleted" if row is None else "was disabled")
         try:
@@ -78,6 +79,28 @@ class CurrentRows:
             return _task(row)
         except (ValueError, TypeError, OverflowError, schedules.ParseException):
             raise _row_changed("is not valid") from None
+
+    def _read_with_next(self, job_name: str, pk: int) -> dict[int, Any] | None:
+        """Return the existing rows of this job and of the next ones by key; None if they cannot be read."""
+        if self._overdue is not None and not self._overdue.done():
+            return None
+        next_keys = {key for key in map(_key_of, self._next_jobs(ROWS_AHEAD)) if key is not None}
+        read_at, reading = clock.monotonic(), self._thread.submit(_read, {pk, *next_keys})
+        try:
+            rows = reading.result(TIMEOUT)
+        except Exception as error:  # of any database driver
+            if not self._is_failing:
+                log.warning("django_row_unreadable job=%s error=%r: its last copy is sent", job_name, error)
+            self._overdue, self._is_failing = reading, True
+            return None
+        self._is_failing = False
+        self._rows = {key: (rows.get(key), read_at) for key in next_keys}
+        return rows
+
+
+def _key_of(job_name: str) -> int | None:
+    pk = job_name.removeprefix(ROW_JOB)
+    return int(pk) if job_name.startswith(ROW_JOB) and pk.isdecimal() else None
 
 
 def renew_connections() -> None:
@@ -91,18 +114,18 @@ def renew_connections() -> None:
             connection.close()
 
 
-def _read(pk: int) -> Any:
-    """Return the row with its schedule from the primary database, or None."""
+def _read(keys: set[int]) -> dict[int, Any]:
+    """Return the rows with their schedules from the primary database."""
     from django.db import Error, connections, router
     from django_celery_beat.models import PeriodicTask
 
     database = router.db_for_write(PeriodicTask)
     rows = PeriodicTask._default_manager.using(database).select_related("interval", "crontab", "clocked")
     try:
-        return rows.filter(pk=pk).first()
+        return dict(rows.in_bulk(keys))
     except Error:  # the connection is kept between reads, and the server may have closed it
         connections[database].close()
-        return rows.filter(pk=pk).first()
+        return dict(rows.in_bulk(keys))
 
 
 def _instant(value: datetime | None) -> datetime | None:

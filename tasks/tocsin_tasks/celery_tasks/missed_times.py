@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import logging
 from datetime import datetime, timedelta
+from functools import lru_cache
 from uuid import UUID
 
+import msgspec
 from celery import current_app
 
 from tocsin import schedules
@@ -45,7 +47,7 @@ class MissedTimes:
         job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
         if job in self._dropped and scheduled_at < self._dropped[job]:
             return True
-        policy = CatchUpPolicy.model_validate(claimed.job.get("catchUp") or {})
+        policy = _policy(msgspec.json.encode(claimed.job.get("catchUp") or {}))
         first = min(scheduled_at, self._unsent.get(job, scheduled_at))
         if now - first <= timedelta(seconds=policy.window_sec):
             return False
@@ -68,6 +70,11 @@ class MissedTimes:
     def note_sent(self, claimed: Claimed) -> None:
         """Forget the outage: the broker takes messages again."""
         self._unsent.pop(claimed.lease.key.job_id, None)
+
+
+@lru_cache(100)
+def _policy(text: bytes) -> CatchUpPolicy:
+    return CatchUpPolicy.model_validate_json(text)
 
 
 def _check_deadline(claimed: Claimed, now: datetime) -> None:

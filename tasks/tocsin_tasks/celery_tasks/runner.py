@@ -8,8 +8,8 @@ to the job's queue, else to `celery`. A task of an app that this process lacks i
 
 The run succeeds when the broker has the message. The task ID is the run ID or derived from it, so a repeated attempt
 is the same task. On RabbitMQ each message is confirmed. Only errors of the broker are retried: an exception of the
-app's code ends the run. The calls block, so threads make them. Within `celery beat` it is one thread, with beat's
-context variables: the app's code there has never had to be thread-safe.
+app's code ends the run. The calls block, so threads make them (`batches`). Within `celery beat` it is one thread,
+with beat's context variables: the app's code there has never had to be thread-safe.
 
 With `completion: callback` the message has the run's address and one-time token (`tracker`), and the run waits for
 the report, as after an HTTP call that was answered with 202 (`tocsin.store.attempts.callbacks`).
@@ -26,7 +26,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from contextvars import Context
 from dataclasses import dataclass
@@ -57,17 +57,12 @@ from tocsin.runtime.green_threads import refuse_green_threads
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.celery_tasks.app_directory import AppDirectory, ForeignAppError, OtherWorkerError
 from tocsin_tasks.celery_tasks.attempt_headers import AttemptHeaders
+from tocsin_tasks.celery_tasks.batches import Batch, Batches
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
 from tocsin_tasks.celery_tasks.inquiry import Inquirer, NoEvidenceError, StepMessages, postponed
 from tocsin_tasks.celery_tasks.missed_times import MissedTimes
-from tocsin_tasks.celery_tasks.open_producer import (
-    BrokerError,
-    has_queue,
-    open_producer,
-    producer_pool,
-    speaks_amqp,
-)
+from tocsin_tasks.celery_tasks.producers import BrokerError, PipelinedProducer
 from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
 from tocsin_tasks.celery_tasks.stored_messages import StoredStep
 from tocsin_tasks.execution.attempts import Attempt
@@ -116,12 +111,11 @@ class CeleryRunner(Runner):
     def __init__(self, settings: Settings, beat: BeatProcess | None = None) -> None:
         self._settings, self._team_app = settings, beat.app if beat else None
         self._beat, self._directory = beat, AppDirectory(settings)
-        self._threads = ThreadPoolExecutor(
-            1 if self._team_app else _THREADS, thread_name_prefix="celery-send"
-        )
+        threads = 1 if self._team_app else _THREADS
+        self._threads = ThreadPoolExecutor(threads, thread_name_prefix="celery-send")
         self._context = beat.context.copy() if beat and beat.app else None
-        self._rows = CurrentRows()
-        self._producers: Any = None
+        self._batches = Batches(self._submit, threads)
+        self._rows = CurrentRows(self._batches.next_jobs)
         self._loading = Lock()
         self._app: Celery | None = None
         self._import_error = ""
@@ -151,9 +145,13 @@ class CeleryRunner(Runner):
     def _name_of(self, app: Celery) -> str:
         return self._beat.name if self._beat else app.main or "celery"
 
+    def _submit(self, function: Callable[[], T]) -> Future[T]:
+        return self._threads.submit(
+            function if self._context is None else partial(self._context.run, function)
+        )
+
     def _in_thread(self, function: Callable[[], T]) -> asyncio.Future[T]:
-        call = function if self._context is None else partial(self._context.run, function)
-        return asyncio.get_running_loop().run_in_executor(self._threads, call)
+        return asyncio.wrap_future(self._submit(function))
 
     def problems(self) -> list[str]:
         """Return that the Celery app cannot be imported, or that its broker has taken no messages for seconds."""
@@ -184,7 +182,7 @@ class CeleryRunner(Runner):
             if claimed.sent is not None and (outcome := await self._inquire(task, attempt)):
                 return outcome
             async with asyncio.timeout(attempt.deadline - clock.monotonic()):
-                outcome = await self._in_thread(partial(self._send_task, task, attempt))
+                outcome = await self._batches.send(claimed.job_name, partial(self._send_task, task, attempt))
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
@@ -214,11 +212,10 @@ class CeleryRunner(Runner):
         """Return the outcome of a run whose task was sent before; None if this attempt must send the task."""
         claimed, step = attempt.claimed, None
         if isinstance(task, StoredStep):
+            send = partial(self._batches.send, claimed.job_name)
             step = StepMessages(
-                send_probe=lambda: self._in_thread(partial(self._send_probe, task, claimed)),
-                send_result=lambda: self._in_thread(
-                    partial(self._publish_step, task, attempt, is_result=True)
-                ),
+                send_probe=lambda: send(partial(self._send_probe, task, claimed)),
+                send_result=lambda: send(partial(self._publish_step, task, attempt, is_result=True)),
             )
         ask = self._inquirer.inquire if claimed.is_sent else self._inquirer.outcome_in_backend
         attempt.has_effects = False
@@ -265,14 +262,14 @@ class CeleryRunner(Runner):
             raise OtherWorkerError(_NEEDS_BROKER.format(task.app))
         return app
 
-    def _send_task(self, task: StoredStep | CeleryTask, attempt: Attempt) -> Outcome:
+    def _send_task(self, task: StoredStep | CeleryTask, attempt: Attempt, batch: Batch) -> Outcome:
         app = self._app_for(task, attempt.claimed)
         if not isinstance(task, StoredStep):
-            self._send(task, attempt.claimed, attempt.secret)
+            self._send(task, attempt.claimed, attempt.secret, batch)
             return AwaitCallback(is_tracked=True) if task.completion == "callback" else Succeeded()
         try:
             if task.signature is None:
-                return self._publish_step(task, attempt)
+                return self._publish_step(task, attempt, batch)
             app.set_current()
             renew_connections()
             return Succeeded(output=task.first_messages(app))
@@ -281,27 +278,30 @@ class CeleryRunner(Runner):
         except Exception as error:
             raise _AppError from error
 
-    def _publish_step(self, step: StoredStep, attempt: Attempt, *, is_result: bool = False) -> Outcome:
+    def _publish_step(
+        self, step: StoredStep, attempt: Attempt, batch: Batch, *, is_result: bool = False
+    ) -> Outcome:
         """Send the task of a step, or the task that continues the canvas with its stored result."""
         non_retryable = ("Exception",) if is_result else step.non_retryable
         headers = self._headers.of_step(attempt.claimed, attempt.secret, step.id, non_retryable)
-        with self._open_producer(attempt.claimed) as producer:
+        with self._producer(batch, attempt.claimed) as producer:
             (step.publish_result if is_result else step.publish)(producer, headers)
         return AwaitCallback(is_tracked=True)
 
-    def _send_probe(self, step: StoredStep, claimed: Claimed) -> bool:
-        with self._open_producer(claimed) as producer:
+    def _send_probe(self, step: StoredStep, claimed: Claimed, batch: Batch) -> bool:
+        with self._producer(batch, claimed) as producer:
+            producer.confirm()  # so that earlier messages count, and the connection is free
             may_be_queued = step.may_be_queued(producer)
             step.publish_probe(producer, self._headers.of_probe(claimed))
         return may_be_queued
 
-    def _open_producer(self, claimed: Claimed) -> AbstractContextManager[Any]:
-        return open_producer(self._producers, partial(self._directory.check_message, claimed.namespace))
+    def _producer(self, batch: Batch, claimed: Claimed) -> AbstractContextManager[PipelinedProducer]:
+        return batch.producer(self._loaded()[0], partial(self._directory.check_message, claimed.namespace))
 
     def _own_app(self, app: Celery) -> str | None:
         return None if self._entries is None else self._name_of(app)
 
-    def _send(self, task: CeleryTask, claimed: Claimed, secret: bytes = b"") -> None:
+    def _send(self, task: CeleryTask, claimed: Claimed, secret: bytes, batch: Batch) -> None:
         app, entries = self._loaded()
         app.set_current()
         try:
@@ -315,7 +315,7 @@ class CeleryRunner(Runner):
             if entry is not None and self._missed.has(claimed, clock.now()):
                 raise _MissedTimeError
             task_id = self._task_id(entry or task, claimed)
-            with self._open_producer(claimed) as producer:
+            with self._producer(batch, claimed) as producer:
                 # `retry`: what the broker may have is not written again before it answers.
                 common: dict[str, Any] = {
                     "task_id": task_id,
@@ -363,7 +363,7 @@ class CeleryRunner(Runner):
         }
         options = {name: value for name, value in options.items() if value is not None}
         producer = common["producer"]
-        if self._entries is None and task.queue and speaks_amqp(producer) and has_queue(producer, task.queue):
+        if self._entries is None and task.queue and producer.speaks_amqp and producer.has_queue(task.queue):
             options["declare"] = []  # the queue exists, and this plain app does not know its arguments
         registered_task = app.tasks.get(task.name)
         send = (
@@ -387,7 +387,6 @@ class CeleryRunner(Runner):
                     raise OtherWorkerError(self._import_error) from error
                 self._entries = BeatEntries(app) if self._team_app or self._settings.celery_app else None
                 self._directory.set_app(app, is_plain=self._entries is None)
-                self._producers = producer_pool(app, _THREADS)
                 self._app = app
             return self._app, self._entries
 

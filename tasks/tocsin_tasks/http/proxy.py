@@ -92,7 +92,9 @@ class ProxiedNetwork(GuardedNetwork):
             )
             _check_status(await handshake.status, by_address=address is not None)
             if origin.scheme == "https":
-                return await start_tls(transport, connection, origin.tls or self._tls, origin.host), connection
+                return await start_tls(
+                    transport, connection, origin.tls or self._tls, origin.host
+                ), connection
             transport.set_protocol(connection)
             connection.connection_made(transport)
             return transport, connection

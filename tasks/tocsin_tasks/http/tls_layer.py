@@ -29,7 +29,7 @@ async def start_tls(
             raise ConnectionResetError("the target closed the connection")
         # Neither SNI (RFC 6066, 3) nor certificates have the dot that ends an absolute name.
         layer = _SmallBuffers(loop, protocol, context, handshake, server_hostname=host.removesuffix("."))
-        encrypted: asyncio.Transport = layer._get_app_transport()
+        encrypted: asyncio.Transport = layer._get_app_transport()  # type: ignore[attr-defined]
         transport.set_protocol(layer)
         layer.connection_made(transport)
         await handshake

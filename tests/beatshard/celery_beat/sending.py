@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from contextvars import copy_context
 from datetime import timedelta
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -56,6 +58,37 @@ def result_of(runner: CeleryRunner, run: Claimed) -> Result:
     run = replace(run, retry_policy=SENDING["retryPolicy"])
     deadline = clock.monotonic() + PATIENCE
     return conclude(run, asyncio.run(runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline))))
+
+
+def due_run(entry: str) -> Claimed:
+    """Return a run of this entry that is due now, and has a job of its own."""
+    run = claimed(0)
+    lease = replace(run.lease, key=RunKey(uuid4(), to_micros(clock.now())))
+    return replace(run, lease=lease, job_name=f"beat.{entry}", retry_policy=SENDING["retryPolicy"])
+
+
+def results_of(runner: CeleryRunner, runs: list[Claimed], on_end: Any = lambda _: None) -> list[Result]:
+    """Execute attempts that all wait for the sending thread before it begins."""
+
+    async def execute(run: Claimed) -> Result:
+        deadline = clock.monotonic() + PATIENCE
+        outcome = await runner.run(Attempt(claimed=run, deadline=deadline, lease_end=deadline))
+        on_end(run)
+        return conclude(run, outcome)
+
+    async def main() -> list[Result]:
+        all_waiting = threading.Event()
+        runner._submit(all_waiting.wait)
+        results = asyncio.gather(*map(execute, runs))
+        asyncio.get_running_loop().call_soon(all_waiting.set)
+        return await results
+
+    return asyncio.run(main())
+
+
+def send(runner: CeleryRunner, task: Any, run: Claimed) -> None:
+    """Send this task for the run, whatever task the run has."""
+    asyncio.run(runner._batches.send(run.job_name, partial(runner._send, task, run, b"")))
 
 
 def runner_of(app: Celery, **settings: Any) -> CeleryRunner:

@@ -9,6 +9,7 @@ from celery.beat import Scheduler
 
 from beatshard.celery_beat.importing import Result, from_beat
 from celery_beat.shop_app import app
+from tests.beatshard.celery_beat.sending import send
 from tests.beatshard.celery_beat.sent_messages import claimed_run, queued_messages
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
@@ -34,7 +35,7 @@ def test_imported_job_sends_the_message_of_its_entry(runner: CeleryRunner) -> No
         assert each.job.task is not None
         assert each.job.task.celery is not None
         # No entry has this name, so the message depends on the job only.
-        runner._send(each.job.task.celery, claimed_run("own", datetime.now(UTC)))
+        send(runner, each.job.task.celery, claimed_run("own", datetime.now(UTC)))
         (sent,) = map(_comparable, queued_messages())
         if sent != expected:
             different[each.entry] = (expected, sent)

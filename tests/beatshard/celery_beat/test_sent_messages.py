@@ -8,6 +8,7 @@ from celery.beat import Scheduler
 
 from beatshard.celery_beat.entries import entries_of, job
 from celery_beat.shop_app import app
+from tests.beatshard.celery_beat.sending import send
 from tests.beatshard.celery_beat.sent_messages import (
     _Near,
     claimed_run,
@@ -27,7 +28,7 @@ def test_entries_are_sent_as_celery_beat_sends_them(runner: CeleryRunner) -> Non
         stock.apply_entry(stock.schedule[name])
         expected = queued_messages()
         document = job(name, entry, app="shop", zone="Europe/Berlin", now=now)
-        runner._send(document.task.celery, claimed_run(document.name, now))
+        send(runner, document.task.celery, claimed_run(document.name, now))
         sent = queued_messages()
         if sent != expected or len(sent) != 1:
             different[name] = (expected, sent)
@@ -38,6 +39,6 @@ def test_late_task_expires_by_its_scheduled_time(runner: CeleryRunner) -> None:
     late = datetime.now(UTC) - timedelta(seconds=10)
     name = "options: expires"
     document = job(name, entries_of(app)[name], app="shop", zone="UTC", now=late)
-    runner._send(document.task.celery, claimed_run(document.name, late))
+    send(runner, document.task.celery, claimed_run(document.name, late))
     (message,) = queued_messages()
     assert message["headers"]["expires"] == _Near((late + timedelta(seconds=15)).isoformat())

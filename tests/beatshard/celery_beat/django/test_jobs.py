@@ -14,6 +14,7 @@ import pytest
 
 from celery_beat.shop_app import app
 from tests.beatshard.celery_beat.django.beats import NOW, job, project
+from tests.beatshard.celery_beat.sending import send
 from tests.beatshard.celery_beat.sent_messages import claimed_run, queued_messages
 from tocsin import schedules
 from tocsin.config.settings import Settings
@@ -72,7 +73,7 @@ def test_tasks_are_sent_as_django_celery_beat_sends_them(runner: CeleryRunner, t
         stock.apply_async(ModelEntry(PeriodicTask.objects.get(pk=row.pk), app=app), advance=False)
         expected = queued_messages()
         document = job(row, now)
-        runner._send(document.task.celery, claimed_run(document.name, now))
+        send(runner, document.task.celery, claimed_run(document.name, now))
         sent = queued_messages()
         assert expected[0]["headers"]["periodic_task_name"] == name
         if sent != expected or len(sent) != 1:

@@ -13,9 +13,11 @@ from celery import Celery, Task
 from msgspec.structs import replace
 
 from tests.beatshard.celery_beat.django.beats import change, job
-from tests.beatshard.celery_beat.sending import received, result_of, runner_of
+from tests.beatshard.celery_beat.sending import received, result_of, results_of, runner_of
 from tests.beatshard.celery_beat.sent_messages import claimed_run
+from tests.support.patience import PATIENCE
 from tocsin.store.attempts.records import Claimed, Ending
+from tocsin_tasks.celery_tasks import current_rows
 from tocsin_tasks.celery_tasks.runner import CeleryRunner
 
 DAY = timedelta(days=1)
@@ -76,6 +78,22 @@ def test_run_is_not_sent_after_its_row_has_changed(app: Celery, runner: CeleryRu
         assert len(received(app)) == 1
     manual = replace(run, is_scheduled=False)
     assert result_of(runner, manual).ending == Ending.SUCCEEDED
+
+
+def test_rows_of_waiting_tasks_are_read_together(
+    app: Celery, runner: CeleryRunner, task: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queries, read = [], current_rows._read
+    monkeypatch.setattr(current_rows, "FRESH_SECONDS", PATIENCE)
+    monkeypatch.setattr(current_rows, "_read", lambda keys: queries.append(len(keys)) or read(keys))
+    runs = [fired(task(name, every=60)) for name in "abcd"]
+    change(lambda m: m.PeriodicTask.objects.filter(name="b").delete())
+    change(lambda m: m.PeriodicTask.objects.filter(name="c").update(args='["new"]'))
+    endings = [result.ending for result in results_of(runner, runs)]
+    assert endings == [Ending.SUCCEEDED, Ending.CANCELLED, Ending.SUCCEEDED, Ending.SUCCEEDED]
+    assert ["new" in headers["argsrepr"] for headers in received(app)] == [False, True, False]
+    result_of(runner, runs[-1])
+    assert queries == [4, 1]
 
 
 @pytest.mark.slow

@@ -1,0 +1,156 @@
+"""Send Celery tasks in batches, with one probe of the broker, one wait for its confirms and one wake-up of the loop.
+
+A thread takes one waiting task after another, so a slow task delays no task that another thread can send. If the
+app's code blocks, a timer confirms the earlier tasks of the batch, which would otherwise time out and be sent again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from itertools import islice
+from queue import Empty, LifoQueue
+from threading import Lock, Timer
+from typing import Any, TypeVar
+
+from celery import Celery
+
+from tocsin import clock
+from tocsin_tasks.celery_tasks.producers import BrokerError, Check, PipelinedProducer
+
+T = TypeVar("T")
+BATCH_SECONDS = 0.1  # after which a batch takes no further task
+BLOCKED_SECONDS = 0.25
+
+
+@dataclass(slots=True, eq=False)
+class _Sending:
+    job_name: str
+    work: Callable[[Batch], Any]
+    future: asyncio.Future[Any]
+    result: Any = None
+    error: BaseException | None = None
+
+    def on_broker_error(self, error: BaseException) -> None:
+        self.error = self.error or BrokerError.of(error)
+
+
+class Batch:
+    """Tasks that one thread sends through one producer."""
+
+    _current: _Sending
+
+    def __init__(self, idle_producers: LifoQueue[PipelinedProducer]) -> None:
+        self.is_broken = False
+        self._idle_producers = idle_producers
+        self._producer: PipelinedProducer | None = None
+        self.unconfirmed: deque[_Sending] = deque()
+        self._lock = Lock()
+
+    @contextmanager
+    def producer(self, app: Celery, check: Check) -> Iterator[PipelinedProducer]:
+        """Yield the producer for the current task. Raises BrokerError, also while the producer is used."""
+        try:
+            if (producer := self._producer) is None:
+                producer = self._producer = self._take_producer(app)
+                producer.probe()
+            with producer.for_task(check, self._current.on_broker_error):
+                yield producer
+        except BrokerError:
+            self.is_broken = True
+            raise
+
+    def _take_producer(self, app: Celery) -> PipelinedProducer:
+        try:
+            return self._idle_producers.get_nowait()
+        except Empty:
+            return PipelinedProducer(app)
+
+    def add(self, sending: _Sending) -> None:
+        """Build and write the messages of a task."""
+        self._current = sending
+        try:
+            sending.result = sending.work(self)
+        except BaseException as error:
+            sending.error = error
+        self.unconfirmed.append(sending)
+
+    def confirm(self) -> None:
+        """Wait for the broker, and pass the results of the added tasks to the loop; any thread."""
+        with self._lock:
+            sendings = [self.unconfirmed.popleft() for _ in range(len(self.unconfirmed))]
+            if not sendings:
+                return
+            if self._producer is not None:
+                self._producer.confirm()
+        with suppress(RuntimeError):  # the loop is closed
+            sendings[0].future.get_loop().call_soon_threadsafe(_resolve, sendings)
+
+    def close(self) -> None:
+        """Confirm, and leave the producer to the next batch."""
+        self.confirm()
+        if self._producer is not None:
+            self._idle_producers.put(self._producer)
+
+
+class Batches:
+    """Queue of the tasks that wait for one of the threads behind `submit`."""
+
+    def __init__(self, submit: Callable[[Callable[[], None]], Any], threads: int) -> None:
+        self._submit, self._idle_threads = submit, threads
+        self._waiting: deque[_Sending] = deque()
+        self._idle_producers: LifoQueue[PipelinedProducer] = LifoQueue()
+        self._lock = Lock()
+
+    async def send(self, job_name: str, work: Callable[[Batch], T]) -> T:
+        """Call `work` in a thread, and return its result when the broker has its messages. Raises BrokerError."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        with self._lock:
+            self._waiting.append(_Sending(job_name, work, future))
+            if self._idle_threads:
+                self._idle_threads -= 1
+                self._submit(self._send_batch)
+        return await future
+
+    def next_jobs(self, limit: int) -> list[str]:
+        """Return the names of the jobs whose tasks are sent next; any thread."""
+        with self._lock:
+            return [sending.job_name for sending in islice(self._waiting, limit)]
+
+    def _take(self) -> _Sending | None:
+        with self._lock:
+            while self._waiting:
+                if not (sending := self._waiting.popleft()).future.cancelled():
+                    return sending
+        return None
+
+    def _send_batch(self) -> None:
+        batch, ends_at, timer = Batch(self._idle_producers), clock.monotonic() + BATCH_SECONDS, None
+        try:
+            while not batch.is_broken and clock.monotonic() < ends_at and (sending := self._take()):
+                if timer is None and batch.unconfirmed:
+                    timer = Timer(BLOCKED_SECONDS, batch.confirm)
+                    timer.start()
+                batch.add(sending)
+            if timer is not None:
+                timer.cancel()
+            batch.close()
+        finally:
+            with self._lock:
+                if self._waiting:
+                    self._submit(self._send_batch)
+                else:
+                    self._idle_threads += 1
+
+
+def _resolve(sendings: list[_Sending]) -> None:
+    for sending in sendings:
+        if sending.future.cancelled():
+            continue
+        if sending.error is None:
+            sending.future.set_result(sending.result)
+        else:
+            sending.future.set_exception(sending.error)

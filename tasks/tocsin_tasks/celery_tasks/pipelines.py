@@ -1,0 +1,142 @@
+"""Messages of Celery tasks that are written without waiting for the broker, and confirmed together.
+
+During a memory or disk alarm RabbitMQ reads nothing more from connections that publish. It enqueues the unread
+messages when the alarm ends, also from connections that are closed by then. So does a Redis that was stopped for a
+while. Each further attempt would add a copy, so a probe precedes the messages of a batch.
+
+Weakness: the messages of the batch in which an outage begins can arrive twice, with the same task IDs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import nullcontext
+from itertools import takewhile
+from typing import Any
+
+from amqp.exceptions import MessageNacked
+from kombu.exceptions import OperationalError
+
+from tocsin.config import topology
+from tocsin.config.queues import NOWHERE
+
+OnError = Callable[[BaseException], None]
+LARGE_BODY = 1_000_000  # bytes; RabbitMQ closes the channel of a message over its limit
+
+
+class BlockedBrokerError(OperationalError):
+    """Error: the broker has an alarm."""
+
+
+class Pipeline:
+    """Unconfirmed messages of a kombu channel. This base class is for brokers whose writes wait for a response."""
+
+    def __init__(self, channel: Any) -> None:
+        self.channel = channel
+        self.on_error: OnError = _raise  # of the messages that are written from now on
+
+    def probe(self) -> None:
+        """Wait for a response of the broker to a write without effect."""
+
+    def confirm(self) -> None:
+        """Wait until the broker has accepted or refused each message. Raises the errors of the connection."""
+
+    def abandon(self, error: BaseException) -> None:
+        """Report an error of the channel for all unconfirmed messages."""
+
+
+class AmqpPipeline(Pipeline):
+    """Pipeline that writes each message immediately, and reads RabbitMQ's confirms later."""
+
+    def __init__(self, channel: Any) -> None:
+        super().__init__(channel)
+        self._tag = 0
+        self._unconfirmed: dict[int, OnError] = {}  # by delivery tag
+        self._write, channel.basic_publish = channel.basic_publish, self._publish
+        channel.connection.on_blocked = _refuse
+        channel.events["basic_ack"].add(self._remove)
+        channel.events["basic_nack"].add(self._on_nack)
+        channel.confirm_select()
+
+    def probe(self) -> None:
+        self.on_error = _raise
+        self._publish(self.channel.prepare_message(b""), exchange="", routing_key=NOWHERE)
+        self.confirm()
+
+    def confirm(self) -> None:
+        while self._unconfirmed:
+            self.channel.connection.drain_events()
+
+    def abandon(self, error: BaseException) -> None:
+        unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        if (connection := self.channel.connection) is not None:
+            connection.collect()  # not closed properly, because a blocked broker would not respond
+        for on_error in unconfirmed.values():
+            on_error(error)
+
+    def _publish(self, message: Any, **options: Any) -> None:
+        if is_large := len(message.body) > LARGE_BODY:
+            self.confirm()
+        self._write(message, **options)
+        self._tag += 1
+        self._unconfirmed[self._tag] = self.on_error
+        if is_large:
+            self.confirm()
+
+    def _remove(self, tag: int, multiple: bool) -> list[OnError]:
+        tags = list(takewhile(tag.__ge__, self._unconfirmed)) if multiple else [tag]
+        return [self._unconfirmed.pop(tag) for tag in tags if tag in self._unconfirmed]
+
+    def _on_nack(self, tag: int, multiple: bool) -> None:
+        for on_error in self._remove(tag, multiple):
+            on_error(MessageNacked("the queue has refused it"))
+
+
+class RedisPipeline(Pipeline):
+    """Pipeline that collects kombu's commands, and sends them in one round trip."""
+
+    def __init__(self, channel: Any) -> None:
+        super().__init__(channel)
+        self._commands = channel.client.pipeline(transaction=False)
+        self._error_handlers: list[OnError] = []  # one for each command
+        self._write, channel._put = channel._put, self._put
+
+    def probe(self) -> None:
+        topology.check_redis_primary(self.channel)
+
+    def confirm(self) -> None:
+        if not self._error_handlers:
+            return
+        responses = self._commands.execute(raise_on_error=False)
+        handlers, self._error_handlers = self._error_handlers, []
+        for on_error, response in zip(handlers, responses, strict=True):
+            if isinstance(response, Exception):
+                on_error(response)
+
+    def abandon(self, error: BaseException) -> None:
+        handlers, self._error_handlers = self._error_handlers, []
+        self._commands.reset()
+        for on_error in handlers:
+            on_error(error)
+
+    def _put(self, *args: Any, **options: Any) -> None:
+        self.channel.conn_or_acquire = lambda: nullcontext(self._commands)
+        try:
+            self._write(*args, **options)
+        finally:
+            del self.channel.conn_or_acquire
+            self._error_handlers += [self.on_error] * (len(self._commands) - len(self._error_handlers))
+
+
+PIPELINES: dict[str, type[Pipeline]] = {
+    "amqp": AmqpPipeline,
+    "redis": RedisPipeline,
+}  # by kombu's driver type
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
+def _refuse(_: Any) -> None:
+    raise BlockedBrokerError("the broker has a memory or disk alarm and takes no messages")
