@@ -30,6 +30,7 @@ from tests.support.zookeeper import Ensemble
 from tocsin.store.schema.migrate import upgrade
 
 MUTANTS = Path(__file__).with_name("mutants")
+WORKER_SLOTS = 500  # few, so that one hanging target could fill them
 # Leases are short, so that a seed takes minutes. The sweep for unclaimed runs keeps its five minutes, so that it
 # cannot hide a lost message.
 FAST = {
@@ -38,6 +39,7 @@ FAST = {
     "TOCSIN_NODE_LEASE": "3",
     "TOCSIN_REAP_INTERVAL": "0.5",
     "TOCSIN_CONFIRM_TIMEOUT": "5",
+    "TOCSIN_WORKER_SLOTS": str(WORKER_SLOTS),
 }
 _READY = {"beat": r"beat_ready", "worker": r"worker_ready", "api": r"api_ready url=(http://\S+)"}
 _MODULE = {"beat": "beatshard", "worker": "tocsin_tasks"}

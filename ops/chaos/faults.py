@@ -11,15 +11,13 @@ import time
 from uuid import uuid4
 
 from chaos import server_faults
-from chaos.cluster import Cluster
+from chaos.cluster import WORKER_SLOTS, Cluster
 from chaos.history import Fault, instant
 from chaos.scene import GUEST, Break, Scene
 from tests.support.receiver import Receiver
 from tests.support.services import FAKETIME
 from tocsin import Client
-from tocsin.config.settings import Settings
 
-_SLOTS = Settings.model_fields["worker_slots"].default
 _ARRIVAL_SECONDS = 4.0  # in which the runs of a hanging target become due
 
 
@@ -132,7 +130,7 @@ def _wrong_clock(scene: Scene) -> str:
 
 def _hanging_target(scene: Scene) -> str:
     """Let more runs than the workers have slots call a further target, which responds only at the end."""
-    count = (_SLOTS + 50) * len(scene.members("worker"))
+    count = (WORKER_SLOTS + 50) * len(scene.members("worker"))
     log = scene.cluster.directory / f"hanging-{uuid4().hex[:8]}.jsonl"
     with Receiver(log) as target, Client(scene.cluster.api_url, timeout=60) as client:
         first, task = time.time() + 3, {"http": {"url": f"{target.url}/hold"}}

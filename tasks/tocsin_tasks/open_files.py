@@ -29,6 +29,12 @@ def fit_slots(settings: Settings) -> Settings:
     resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
     if allowed == needed:
         return settings
+    if settings.slots_per_target and settings.worker_slots > settings.slots_per_target:
+        # The default shrinks first, and without a warning.
+        fitting = settings.worker_slots + (allowed - needed) // FILES_PER_CALL
+        return fit_slots(
+            settings.model_copy(update={"worker_slots": max(fitting, settings.slots_per_target)})
+        )
     lowered = {
         TASK_KINDS[kind].slots if kind else "worker_slots": max(
             min(count, _MIN_SLOTS), count * (allowed - SPARE_FILES) // for_slots

@@ -64,12 +64,14 @@ def slot_groups(
     `beat`: see CeleryRunner.
     """
     settings = worker.settings
-    per_host = {"http": settings.http_per_host} if settings.http_per_host else {}
+    limits = dict.fromkeys(("http", "celery", "notice"), settings.slots_per_target)
+    limits["http"] = settings.http_per_host or settings.slots_per_target
+    per_target = {kind: limit for kind, limit in limits.items() if limit}
     slots = {
         kind: Attempts(
             Admission(count, worker.queues_of(kind))
             if kind
-            else Admission(count, worker.queues_of(kind), has_urgent_kinds=True, max_per_target=per_host)
+            else Admission(count, worker.queues_of(kind), has_urgent_kinds=True, max_per_target=per_target)
         )
         for kind, count in slot_counts(settings).items()
     }

@@ -55,6 +55,12 @@ def test_other_hosts_are_called_while_one_hangs(shared_platform, receiver, hangi
 
 
 @pytest.mark.slow
+def test_one_host_gets_500_of_the_default_slots(shared_platform, hanging):
+    shared_platform.worker()
+    hang(shared_platform, hanging, 510, running=500)
+
+
+@pytest.mark.slow
 def test_critical_run_passes_a_worker_that_is_full_of_other_tiers(shared_platform, receiver, hanging):
     platform = shared_platform
     platform.worker(**SMALL)

@@ -55,6 +55,7 @@ OTHER_VARIABLES = (
 # Variables that Kubernetes sets in every pod next to a service whose name begins with `tocsin`.
 _SERVICE_VARIABLE = re.compile(r"TOCSIN_(\w+_)?(SERVICE_(HOST|PORT\w*)=|PORT_[0-9]+_|PORT=\w+://).*")
 _ALL_TEAMS = ":all-teams"
+SLOTS_PER_TARGET = 500
 log = logging.getLogger(__name__)
 
 
@@ -523,7 +524,13 @@ class Settings(
     heartbeat_interval: float = Field(
         10.0, gt=0, le=600, description="Time between two heartbeats of a worker."
     )
-    worker_slots: int = Field(500, ge=1, le=20_000, description="Concurrent runs of one worker process.")
+    worker_slots: int = Field(
+        2000,
+        ge=1,
+        le=20_000,
+        description="Concurrent runs of one worker process. "
+        f"Unless you set this variable, one host gets at most {SLOTS_PER_TARGET} of them.",
+    )
     claim_batch: int = Field(
         200, ge=1, le=5000, description="Maximum runs claimed or finished in one statement."
     )
@@ -562,7 +569,7 @@ class Settings(
         ge=0,
         le=20_000,
         description="Concurrent calls from one worker to one host; further runs stay queued. "
-        "0: only the host's share of the slots limits them.",
+        "0: the limit follows from `TOCSIN_WORKER_SLOTS`.",
     )
     signing_key: SecretStr = Field(
         SecretStr(""),
@@ -673,6 +680,14 @@ class Settings(
     def shards(self) -> ShardMap:
         """Return the map from partitions to databases; it follows moves, so each Settings has its own."""
         return parse_shards(self.database_url, self.direct_url, self.database_schema)
+
+    @cached_property
+    def slots_per_target(self) -> int:
+        """Return the most worker slots for one target; 0 if the operator has chosen the number of slots.
+
+        A copy with another number of slots keeps a value that was read before.
+        """
+        return 0 if "worker_slots" in self.model_fields_set else SLOTS_PER_TARGET
 
     @property
     def zookeeper(self) -> ZooKeeperAddress | None:
