@@ -19,7 +19,7 @@ from datetime import datetime
 from functools import lru_cache
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, convert
 
 from tocsin.clock import from_micros, to_micros
 
@@ -130,4 +130,4 @@ def own_run_id(workflow: str, seq: int) -> str:
 def parse_run_id(text: str) -> RunKey | None:
     """Return the job and the scheduled time of a run ID, or None when the text is not a run ID."""
     match = _RUN.fullmatch(text)
-    return RunKey(UUID(hex=match[1]), int(match[2], 16)) if match else None
+    return RunKey(convert(match[1], UUID), int(match[2], 16)) if match else None

@@ -129,11 +129,11 @@ class TocsinApp(OwnBrokerApp):
         if self.executor is not None:
             self.executor.abort_drain()
 
-    def submit(self, delivery: Delivery) -> None:
-        """Pass a message to the executor."""
+    def submit(self, message: Any, deliveries: Sequence[Delivery]) -> None:
+        """Pass the runs of a message to the executor."""
         assert self.executor is not None
-        self.acks.expect(delivery.message)
-        self.executor.submit(delivery)
+        self.acks.expect(message)
+        self.executor.submit(deliveries)
 
 
 def make_app(

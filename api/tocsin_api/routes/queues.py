@@ -47,7 +47,8 @@ class QueueOut(Out):
     names: list[str] = Field(description="Names of the queues in the broker.")
     messages: int = Field(description="Messages in the broker that are ready for a worker.")
     unacknowledged: int = Field(
-        description="Queued runs without a ready message: a worker has received it, or it is being published."
+        description="Queued runs minus `messages`: a worker has received them, they are being published, "
+        "or they share the message of another run."
     )
     oldest_sec: float | None = Field(
         description="Waiting time of the oldest run in seconds; null if no run is waiting."

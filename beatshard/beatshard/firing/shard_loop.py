@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from math import inf
 from typing import Any
 
 import psycopg
@@ -33,6 +34,7 @@ from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, format_job_id
 from tocsin.runtime import crash_points
 from tocsin.store.attempts import reaping
+from tocsin.store.cluster import features
 from tocsin.store.shards import Shard, connect, partition_locations, snapshots
 from tocsin.store.shards.connections import CUSTOM_PLANS
 from tocsin.store.shards.day_ranges import groups
@@ -43,8 +45,10 @@ from tocsin.telemetry.liveness import WatchedThread, note_progress
 
 log = logging.getLogger(__name__)
 _PER_PARTITION = 1000  # maximum triggers of one partition in one transaction
-_LOOK_PAUSE_FACTOR = 4  # minimum pause between two looks ahead, as a multiple of how long the last one took
-# The same during a burst. A look reads every due trigger again, and what it finds would wait behind them.
+_LOOK_PAUSE_FACTOR = (
+    4  # minimum pause before a look for new triggers, as a multiple of how long the last one took
+)
+# The same for any look during a burst. It passes every due trigger, and what it finds would wait behind them.
 _BURST_PAUSE_FACTOR = 20
 # Triggers in the first transaction of a round. Each further one takes twice as many, so that a burst starts quickly.
 _FIRST_BATCH = 250
@@ -54,7 +58,7 @@ _WATERMARK_INTERVAL = 3.0  # seconds
 _MAX_PAUSE = 5.0  # seconds between two attempts to reach the database
 STUCK = 15.0  # seconds without the end of a round, which normally takes a tenth of a second
 _BROKEN_INTERVAL = 30.0  # seconds between two checks for schedules that cannot be read
-_LOCATION_INTERVAL = 2.0  # seconds between two checks of the shard's partitions, clock and oldest snapshot
+_LOCATION_INTERVAL = 2.0  # seconds between two checks of the shard's partitions, clock, snapshots and workers
 # After these a shard is failing, but not down.
 _REACHED = (None, Fault.NOT_MIGRATED, Fault.FORBIDDEN, Fault.MOVED)
 # Force index look-ups, whatever the planner estimates. A node that hangs inside a transaction holds locks that a
@@ -86,6 +90,7 @@ class ShardLoop:
     ) -> None:
         self.shard = shard
         self._settings, self._coordinator = settings, coordinator
+        self._publisher = publisher
         self._publishing = PublishQueue(shard.name, publisher)
         self._plans = PlanCache(retention=timedelta(days=settings.retention_days))
         self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing)
@@ -101,10 +106,13 @@ class ShardLoop:
         self._down = self._halted = False
         self.is_empty_spare = False  # it counts as down, but nothing waits for it
         self.failing = False  # the last round raised an exception
-        self._looked_at = float("-inf")
+        self._looked_at = -inf
         # With their least age, and the queues that have workers.
         self._unclaimed: deque[tuple[Sequence[RunKey], float, Sequence[str] | None]] = deque()
         self._look_took = 0.0  # seconds
+        self._is_woken = False
+        self._unseen_from: str | None = None  # of the last look
+        self._new_looked_at, self._new_look_took = -inf, 0.0
         self._round_began = monotonic()
         self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
 
@@ -149,9 +157,8 @@ class ShardLoop:
         return self._ownership.settled
 
     def wake(self) -> None:
-        """Look ahead soon: a trigger may be due earlier than the last look ahead has seen."""
-        pause = _LOOK_PAUSE_FACTOR * self._look_took
-        self._next["look"] = min(self._next["look"], self._looked_at + pause)
+        """Look for new triggers soon: one may be due earlier than the last look ahead has seen."""
+        self._is_woken = True
         self._wake.set()
 
     def republish(
@@ -215,7 +222,10 @@ class ShardLoop:
     def _sleep(self) -> None:
         now = monotonic()
         due = self._due_batches.wake_at(now)
-        wait = min((self._next | {"look": self._next_look(now)}).values()) - now
+        wait = (
+            min((self._next | {"look": min(self._next_look(now), self._next_look_for_new(now))}).values())
+            - now
+        )
         if due is not None and not self._publishing.full:
             wait = min(wait, due - now)
         if wait > 0:
@@ -236,11 +246,16 @@ class ShardLoop:
             snapshot = snapshots.oldest(self._conn)
             self._trigger_cursor.observe(snapshot)
             self._lease_cursor.observe(snapshot)
+            if self.shard == self._settings.shards.shards[0]:
+                self._publisher.bundled_queues = features.bundled_queues(self._conn)
         if self._ownership.sync(self._conn):
             self._look_now()
         if now >= self._next_look(now):
             self._next["look"] = now + self._settings.poll_interval
             self._look_ahead(self._conn)
+            result.looked = True
+        elif now >= self._next_look_for_new(now):
+            self._look_for_new(self._conn)
             result.looked = True
         if (
             (self._due("broken", now, _BROKEN_INTERVAL) or self._plans.failed)
@@ -279,6 +294,12 @@ class ShardLoop:
             return self._next["look"]
         return max(self._next["look"], self._looked_at + _BURST_PAUSE_FACTOR * self._look_took)
 
+    def _next_look_for_new(self, now: float) -> float:
+        if not self._is_woken:
+            return inf
+        factor = _BURST_PAUSE_FACTOR if self._due_batches.has_due(now) else _LOOK_PAUSE_FACTOR
+        return self._new_looked_at + factor * self._new_look_took
+
     def _due(self, activity: str, now: float, interval: float) -> bool:
         due = now >= self._next[activity]
         if due:
@@ -286,6 +307,7 @@ class ShardLoop:
         return due
 
     def _look_ahead(self, conn: psycopg.Connection[Any]) -> None:
+        self._is_woken = False
         owned = [] if self._halted else list(self._ownership.owned)
         self._due_batches.own(owned, monotonic())
         if not owned:
@@ -296,11 +318,27 @@ class ShardLoop:
         look = firing.look_ahead(conn, self._plans, owned, self._settings.look_ahead, _PER_PARTITION, since)
         self._trigger_cursor.end(min((due.fire_at for due in look.due), default=None))
         self._looked_at = monotonic()
-        self._look_took = self._looked_at - before
+        self._look_took, self._unseen_from = self._looked_at - before, look.unseen_from
         if look.now is not None:
             self._offset = look.now.timestamp() - (before + monotonic()) / 2
         entries = [(due.fire_at.timestamp() - self._offset, due.partition, due.count) for due in look.due]
         self._due_batches.replace(entries, monotonic())
+
+    def _look_for_new(self, conn: psycopg.Connection[Any]) -> None:
+        """Add the triggers that were written since the last look. Under load, the others are thousands."""
+        self._is_woken = False
+        if self._halted or not (owned := list(self._ownership.owned)):
+            return
+        before, since = monotonic(), self._trigger_cursor.since
+        look = firing.look_ahead(
+            conn, self._plans, owned, self._settings.look_ahead, _PER_PARTITION, since, self._unseen_from
+        )
+        self._new_looked_at = now = monotonic()
+        self._new_look_took, self._unseen_from = now - before, look.unseen_from
+        if look.now is not None:
+            self._offset = look.now.timestamp() - (before + now) / 2
+        for due in look.due:
+            self._due_batches.add(due.fire_at.timestamp() - self._offset, due.partition, now, due.count)
 
     def _fire(self, conn: psycopg.Connection[Any]) -> int:
         """Fire due triggers, one transaction per batch.

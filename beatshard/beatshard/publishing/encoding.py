@@ -4,8 +4,10 @@ Celery's own path costs some 200 µs a message. Here the constant parts are enco
 message is joined from bytes in a few microseconds. A golden test compares the result with what Celery sends. All text
 from users (the job's name) goes through JSON or `repr`, never into the frame raw.
 
-Weakness: the frames assume that a message fits into one body frame; an announcement has 3.6 kB, and the smallest
-frame that AMQP allows is 4 KiB.
+A message is that of its first run, and names further runs in the keyword `more`.
+
+Weakness: the frames assume that a message fits into one body frame; the largest has 1 kB, and the smallest frame that
+AMQP allows is 4 KiB.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from __future__ import annotations
 import json
 import os
 import socket
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from struct import pack
@@ -78,9 +81,13 @@ def headers(run: QueuedRun) -> dict[str, Any]:
     }
 
 
-def body(run: QueuedRun) -> list[Any]:
+def body(run: QueuedRun, *more: QueuedRun) -> list[Any]:
     """Return the positional arguments, keyword arguments and the embedded options of Celery."""
-    return [[run.run_id, run.attempt], {}, _EMBED]
+    return [[run.run_id, run.attempt], _keywords(more), _EMBED]
+
+
+def _keywords(more: Sequence[QueuedRun]) -> dict[str, Any]:
+    return {"more": [[run.run_id, run.attempt] for run in more]} if more else {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +116,7 @@ def _template(task_kind: str, queue: str, channel: int) -> _Template:
     return _Template(method=_frame(1, channel, method), constant=constant, reply_to=_short(reply_to()))
 
 
-def frames(run: QueuedRun, queue: str, channel: int) -> bytes:
+def frames(run: QueuedRun, queue: str, channel: int, more: Sequence[QueuedRun] = ()) -> bytes:
     """Return the three AMQP frames of one message: publish (mandatory), content header, body."""
     template = _template(run.task_kind, queue, channel)
     run_id, attempt = run.run_id.encode(), run.attempt
@@ -119,7 +126,7 @@ def frames(run: QueuedRun, queue: str, channel: int) -> bytes:
         b"{'job': %b, 'run': '%b', 'attempt': %d}" % (repr(run.job_name).encode(), run_id, attempt)
     )
     table = template.constant + _OWN_HEADERS % (id_field, id_field, argsrepr, kwargsrepr)
-    payload = _BODY % (run_id, attempt, b"{}")
+    payload = _BODY % (run_id, attempt, json.dumps(_keywords(more)).encode() if more else b"{}")
     content = b"".join(
         (
             pack(">HHQH", 60, 0, len(payload), _FLAGS),

@@ -16,8 +16,8 @@ from kombu.connection import Connection
 from kombu.messaging import Producer
 from kombu.utils.json import dumps
 
-from beatshard.publishing.encoding import body, headers, queue_of, reply_to
-from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
+from beatshard.publishing.encoding import body, headers, reply_to
+from beatshard.publishing.publisher import PendingMessage, ThreadedPublisher, in_turn
 from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.runtime import crash_points
@@ -33,11 +33,10 @@ class KombuPublisher(ThreadedPublisher):
     """Publisher with one connection that sends one batch after another."""
 
     def __init__(self, urls: Sequence[str], *, spread: int = 1, settings: Settings | None = None) -> None:
-        super().__init__()
+        super().__init__(spread)
         self._settings = settings or Settings()
         self._urls = in_turn(urls)
-        self._spread = spread
-        self._pending: deque[tuple[QueuedRun, PendingBatch]] = deque()
+        self._pending: deque[PendingMessage] = deque()
         self._connection: Any = None
         self._producer: Any = None
         self._built: dict[str, list[str]] = defaultdict(list)  # messages for Redis, by key
@@ -68,29 +67,30 @@ class KombuPublisher(ThreadedPublisher):
             pending = self._backlog.get(_IDLE)
             if pending is None:
                 return
-            self._pending.extend((run, pending) for run in pending[0].runs)
+            self._pending.extend(self._messages(pending))
         while self._pending and not self._stopping.is_set():
             batch = list(islice(self._pending, _BATCH))
             self._built.clear()
-            for run, _ in batch:
-                self._publish(run)
+            for message, _ in batch:
+                self._publish(message.queue, *message.runs)
             for key, messages in self._built.items():
                 with self._connection.default_channel.conn_or_acquire() as client:
                     client.lpush(key, *messages)
             for _ in batch:
                 crash_points.point("after-publish-before-confirm")
-                self._settle(self._pending.popleft()[1])
+                message, pending = self._pending.popleft()
+                self._settle(pending, len(message.runs))
             note_progress()
 
     def _collect(self, queue: str, message: dict[str, Any], **_: Any) -> None:
         key = self._connection.default_channel._q_for_pri(queue, 0)
         self._built[key].append(dumps(message))  # type: ignore[no-untyped-call]
 
-    def _publish(self, run: QueuedRun) -> None:
+    def _publish(self, queue: str, run: QueuedRun, *more: QueuedRun) -> None:
         message_headers = headers(run)
         self._producer.publish(
-            body(run),
-            routing_key=queue_of(run, self._spread),
+            body(run, *more),
+            routing_key=queue,
             headers=message_headers,
             kwargsrepr=message_headers["kwargsrepr"],  # Celery also sends it as a property
             correlation_id=run.run_id,

@@ -29,6 +29,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from beatshard.publishing.bundles import Message, messages_of
 from tocsin.clock import monotonic
 from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.triggers.partitions import QueuedRun
@@ -108,6 +109,7 @@ Confirmed = Callable[[Batch], None]
 
 
 PendingBatch = tuple[Batch, Confirmed]
+PendingMessage = tuple[Message, PendingBatch]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -130,6 +132,8 @@ def in_turn(urls: Sequence[str]) -> Iterator[str]:
 
 class Publisher(Protocol):
     """Publisher with a thread of its own."""
+
+    bundled_queues: frozenset[str]  # whose workers can read several runs in one message; set by any thread
 
     @property
     def counts(self) -> Counts:
@@ -203,8 +207,10 @@ class Backlog:
 class ThreadedPublisher(ABC):
     """Base class of the publishers: a thread that connects, works in rounds, and reconnects after any error."""
 
-    def __init__(self) -> None:
+    def __init__(self, spread: int) -> None:
         self.counts = Counts()
+        self.bundled_queues = frozenset[str]()
+        self._spread = spread
         self._backlog = Backlog()
         self._lanes = Lanes()
         self._stopping = threading.Event()
@@ -248,6 +254,11 @@ class ThreadedPublisher(ABC):
     def close(self) -> None:
         self._stopping.set()
         self._thread.join(10)
+
+    def _messages(self, pending: PendingBatch) -> list[PendingMessage]:
+        return [
+            (message, pending) for message in messages_of(pending[0].runs, self._spread, self.bundled_queues)
+        ]
 
     def _settle(self, pending: PendingBatch, runs: int = 1) -> None:
         """Count runs of the batch as confirmed."""

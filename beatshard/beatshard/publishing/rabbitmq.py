@@ -24,19 +24,17 @@ import logging
 import socket
 from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
-from itertools import groupby
 from typing import Any, Generic, TypeVar
 
 from kombu.connection import Connection
 
-from beatshard.publishing.encoding import frames, queue_of
-from beatshard.publishing.publisher import PendingBatch, ThreadedPublisher, in_turn
+from beatshard.publishing.encoding import frames
+from beatshard.publishing.publisher import PendingMessage, ThreadedPublisher, in_turn
 from tocsin.clock import monotonic
 from tocsin.config import topology
 from tocsin.config.queues import QUEUES
 from tocsin.config.settings import Settings
 from tocsin.runtime import crash_points
-from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.telemetry.liveness import unlimited_wait
 
 T = TypeVar("T")
@@ -76,7 +74,6 @@ class ReturnedMessages(Generic[T]):
 
 
 log = logging.getLogger(__name__)
-Item = tuple[QueuedRun, PendingBatch]
 _CHUNK = 200  # messages per write
 _IDLE = 0.5  # seconds to wait for a batch before the connection is served
 
@@ -97,16 +94,15 @@ class RabbitPublisher(ThreadedPublisher):
         spread: int = 1,
         settings: Settings | None = None,
     ) -> None:
-        super().__init__()
+        super().__init__(spread)
         self._settings = settings or Settings()
         self._urls = in_turn(urls)
         self._url = ""
         self._window = window
         self._confirm_timeout = confirm_timeout
-        self._spread = spread
-        self._pending: deque[Item] = deque()
-        self._sent: OrderedDict[int, tuple[Item, float]] = OrderedDict()
-        self._set_aside: ReturnedMessages[Item] = ReturnedMessages()
+        self._pending: deque[PendingMessage] = deque()
+        self._sent: OrderedDict[int, tuple[PendingMessage, float]] = OrderedDict()
+        self._set_aside: ReturnedMessages[PendingMessage] = ReturnedMessages()
         self._returned: Counter[str] = Counter()  # by run ID; their acks are still to come
         self._declared: set[str] = set()
         self._blocked_since: float | None = None
@@ -188,7 +184,7 @@ class RabbitPublisher(ThreadedPublisher):
             pending = self._backlog.get(timeout)
             if pending is None:
                 return
-            self._pending.extend((run, pending) for run in pending[0].runs)
+            self._pending.extend(self._messages(pending))
             timeout = 0.0
 
     def _send(self, room: int) -> None:
@@ -196,28 +192,28 @@ class RabbitPublisher(ThreadedPublisher):
             room -= len(chunk)
             now = monotonic()
             # Registered before the write: if it fails half-way, all of these messages must be sent again.
-            for item, _ in chunk:
+            for item in chunk:
                 self._tag += 1
                 self._sent[self._tag] = (item, now)
             channel_id = self._channel.channel_id
-            data = b"".join(frames(run, queue, channel_id) for (run, _), queue in chunk)
+            data = b"".join(frames(runs[0], queue, channel_id, runs[1:]) for (queue, runs), _ in chunk)
             with unlimited_wait():  # a blocked broker does not read
                 self._connection.transport.write(data)
             crash_points.point("after-publish-before-confirm")
 
-    def _next(self, limit: int) -> list[tuple[Item, str]]:
-        """Return the messages to write now, each with its queue.
+    def _next(self, limit: int) -> list[PendingMessage]:
+        """Return the messages to write now.
 
         Empty while a queue has to be declared and other messages are unconfirmed.
         """
-        chunk: list[tuple[Item, str]] = []
+        chunk: list[PendingMessage] = []
         while self._pending and len(chunk) < limit:
-            queue = queue_of(self._pending[0][0], self._spread)
+            queue = self._pending[0][0].queue
             if queue not in self._declared:
                 if chunk or self._sent:
                     break
                 self._declare([queue])
-            chunk.append((self._pending.popleft(), queue))
+            chunk.append(self._pending.popleft())
         return chunk
 
     def _declare(self, names: Any) -> None:
@@ -241,7 +237,7 @@ class RabbitPublisher(ThreadedPublisher):
         if monotonic() - max(oldest[1], self._unblocked_at) > self._confirm_timeout:
             raise UnknownOutcome(f"no confirm within {self._confirm_timeout} s")
 
-    def _remove_sent(self, tag: int, multiple: bool) -> list[Item]:
+    def _remove_sent(self, tag: int, multiple: bool) -> list[PendingMessage]:
         """Remove and return the messages that an ack or nack is about."""
         if multiple:
             tags = []
@@ -254,16 +250,12 @@ class RabbitPublisher(ThreadedPublisher):
         return [self._sent.pop(sent)[0] for sent in tags]
 
     def _on_ack(self, tag: int, multiple: bool) -> None:
-        confirmed: list[PendingBatch] = []
-        for run, pending in self._remove_sent(tag, multiple):
-            if self._returned and self._returned[run.run_id]:
-                self._returned[run.run_id] -= 1
-                self._set_aside.add((run, pending), monotonic())
+        for message, pending in self._remove_sent(tag, multiple):
+            if self._returned and self._returned[run_id := message.runs[0].run_id]:
+                self._returned[run_id] -= 1
+                self._set_aside.add((message, pending), monotonic())
             else:
-                confirmed.append(pending)
-        for _, group in groupby(confirmed, key=id):
-            same_batch = list(group)
-            self._settle(same_batch[0], len(same_batch))
+                self._settle(pending, len(message.runs))
 
     def _on_nack(self, tag: int, multiple: bool) -> None:
         refused = self._remove_sent(tag, multiple)

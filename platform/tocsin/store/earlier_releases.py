@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from tocsin.store.shards.arrays import columns
+
 if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
@@ -82,7 +84,7 @@ def end_reservations(
     """
     if not jobs:
         return {}
-    rows = conn.execute(END_RESERVATIONS, ([partition for partition, _ in jobs], [job_id for _, job_id in jobs]))
+    rows = conn.execute(END_RESERVATIONS, columns(jobs))
     return {(partition, job_id): fire_at for partition, job_id, fire_at in rows}
 
 

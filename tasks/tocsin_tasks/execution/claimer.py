@@ -30,6 +30,7 @@ from tocsin_tasks.execution.admission import UNKNOWN_TARGET
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.dispatcher import Dispatcher
+from tocsin_tasks.execution.inbox import Inbox
 from tocsin_tasks.execution.lines import Lines
 from tocsin_tasks.execution.outcome import within_total
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
@@ -54,7 +55,7 @@ class Claimer:
         self._lease_seconds = group.settings.run_lease
         self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
         self._admission = group.attempts.admission
-        self._waiting: deque[Delivery] = deque()  # not yet offered to the admission
+        self._waiting = Inbox()
         self._lines = Lines(self._admission, store, self._acks, group.queues)
         self._lines_size = 0  # as of the last round
         self._is_cordoned = False
@@ -66,7 +67,7 @@ class Claimer:
 
     def add(self, delivery: Delivery) -> None:
         """Add a message for this shard."""
-        self._waiting.append(delivery)
+        self._waiting.add(delivery)
         self._arrived.set()
 
     def overflow_notified(self, queue: str) -> None:
@@ -111,7 +112,7 @@ class Claimer:
                 timer.cancel()
 
     async def _claim_batch(self) -> None:
-        first = self._waiting[0] if self._waiting else None
+        first = next(iter(self._waiting), None)
         await self._throttle.wait(
             full=len(self._waiting) + self._lines.size >= self._batch,
             awaited=first is not None and first.notified,
@@ -152,7 +153,7 @@ class Claimer:
     def _reroute(self) -> None:
         """Pass messages to the claimers of the shards that have their partitions now."""
         waiting = list(self._waiting)
-        self._waiting.clear()
+        self._waiting.remove(waiting)
         for delivery in waiting:
             self._group.claim(delivery)
 
@@ -168,9 +169,9 @@ class Claimer:
     def give_back(self, older_than: float = 0.0) -> None:
         """Return messages that have waited for `older_than` seconds to the broker."""
         limit = clock.monotonic() - older_than
-        returned = list(self._lines.remove(limit))
-        while self._waiting and self._waiting[0].arrived <= limit:
-            returned.append(self._waiting.popleft())
+        returned = [delivery for delivery in self._waiting if delivery.arrived <= limit]
+        self._waiting.remove(returned)
+        returned += self._lines.remove(limit)
         for delivery in returned:
             self._acks.settle(delivery.message, Verdict.REQUEUE)
         self._counters.requeued += len(returned)
@@ -188,8 +189,7 @@ class Claimer:
         admitted += self._lines.admit_waiting(self._batch - len(admitted))
         fresh = offered[len(repeated) :][: self._batch - len(admitted)]
         admitted += filter(self._lines.admit, fresh)
-        if decided := {*repeated, *fresh}:
-            self._waiting = deque(delivery for delivery in self._waiting if delivery not in decided)
+        self._waiting.remove([*repeated, *fresh])
         batch: dict[RunKey, Delivery] = {}
         postponed = [
             delivery for delivery in admitted if batch.setdefault(delivery.key, delivery) is not delivery
@@ -203,7 +203,7 @@ class Claimer:
         """Free the slots of admitted messages, and let the messages wait again."""
         for delivery in deliveries:
             self._admission.release(delivery.slot)
-        self._waiting.extendleft(reversed(deliveries))
+        self._waiting.put_back(deliveries)
 
     async def _claim(self, batch: dict[RunKey, Delivery]) -> None:
         deliveries = list(batch.values())

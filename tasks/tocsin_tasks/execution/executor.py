@@ -101,10 +101,10 @@ class Executor:
         self._ready.result()
         _tune_garbage_collection()
 
-    def submit(self, delivery: Delivery) -> None:
-        """Accept a message; called by the consumer's thread."""
-        self.observer.counters.received += 1
-        self._arrived.append(delivery)
+    def submit(self, deliveries: Sequence[Delivery]) -> None:
+        """Accept the runs of a message; called by the consumer's thread."""
+        self.observer.counters.received += len(deliveries)
+        self._arrived.extend(deliveries)
         if not self._woken:
             self._woken = True
             self._loop.call_soon_threadsafe(self._distribute)

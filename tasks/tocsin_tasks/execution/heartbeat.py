@@ -119,9 +119,12 @@ class Heartbeat:
         now = clock.monotonic()
         return [
             attempt
-            for attempt in self._attempts_here()
-            if attempt.key in self._hints
-            or (attempt.lease < self._lease and attempt.lease_end - now < attempt.lease * 2 / 3)
+            for attempt in self._attempts.all()
+            if (
+                attempt.key in self._hints
+                or (attempt.lease < self._lease and attempt.lease_end - now < attempt.lease * 2 / 3)
+            )
+            and self.store.has(attempt.key.partition)
         ]
 
     def _attempts_here(self) -> list[Attempt]:

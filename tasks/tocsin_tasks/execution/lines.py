@@ -139,7 +139,9 @@ class Lines:
         now = clock.monotonic()
         if self._lines:
             await self._store_messages(now - HOLD_SECONDS)
-            self._lines = {line: runs for line, runs in self._lines.items() if runs.has_stored or runs.in_memory()}
+            self._lines = {
+                line: runs for line, runs in self._lines.items() if runs.has_stored or runs.in_memory()
+            }
         if now >= self._delete_at:
             keys, self._claimed, self._delete_at = self._claimed, [], inf
             await self._store.delete_overflow(keys)

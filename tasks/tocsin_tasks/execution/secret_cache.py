@@ -1,8 +1,8 @@
 """Cache of the secrets of a worker's attempts, kept only in this process's memory.
 
 Values are used for FRESH_SECONDS, so a new value takes effect within that time. While the shard of a secret cannot be
-reached, the last known value is used for up to KEPT_SECONDS, so that runs in other shards continue. Runs that need the
-same secrets share one read.
+reached, the last known value is used for up to KEPT_SECONDS, so that runs in other shards continue. Runs that need
+the same secrets share one read.
 
 Used on the executor's loop; reading blocks, so it happens in a few threads.
 """
@@ -105,7 +105,9 @@ class SecretCache:
     def _read(self, key: _Key) -> asyncio.Future[Secrets]:
         if (reading := self._reading.get(key)) is None:
             loop = asyncio.get_running_loop()
-            reading = self._reading[key] = loop.run_in_executor(self._threads, read, self._shards, self._keys, *key)
+            reading = self._reading[key] = loop.run_in_executor(
+                self._threads, read, self._shards, self._keys, *key
+            )
             reading.add_done_callback(partial(self._keep, key, clock.monotonic()))
         return reading
 

@@ -35,6 +35,14 @@ class Verdict(Enum):
     REQUEUE = "requeue"  # deliver the message again, to any worker
 
 
+class Bundle:
+    """Message with several runs, which is settled with the last of them. If one is requeued, all are."""
+
+    def __init__(self, message: Any, runs: int) -> None:
+        self.message, self.delivery_info = message, message.delivery_info
+        self.unsettled, self.verdict = runs, Verdict.ACK
+
+
 class Acknowledgements:
     """Queue of acknowledgements for the channels of the current connection."""
 
@@ -71,6 +79,13 @@ class Acknowledgements:
 
     def settle(self, message: Any, verdict: Verdict) -> None:
         """Acknowledge a message; any thread. A notification (a message without channel) needs no acknowledgement."""
+        if isinstance(bundle := message, Bundle):  # only the executor's thread settles its runs
+            bundle.unsettled -= 1
+            if verdict is not Verdict.ACK:
+                bundle.verdict = verdict
+            if bundle.unsettled:
+                return
+            message, verdict = bundle.message, bundle.verdict
         if message.channel is None:
             return
         self._waiting.append((message, verdict))

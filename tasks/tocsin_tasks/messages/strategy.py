@@ -1,10 +1,11 @@
 """Convert Celery messages to deliveries in the `Task.Strategy` hook, which bypasses Celery's request and pool.
 
-The arguments of a message are a run and its attempt: `[run_id, attempt]`. They are parsed with the standard JSON parser,
-because kombu's parser converts some dictionaries to objects. A message that cannot be read is rejected
-without requeue, logged, counted and stored for operators; if its run exists, the sweep publishes it again.
+The arguments of a message are a run and its attempt: `[run_id, attempt]`. The keyword `more` can list further pairs.
+They are parsed with the standard JSON parser, because kombu's parser converts some dictionaries to objects. A message
+that cannot be read is rejected without requeue, logged, counted and stored for operators; if its run exists, the
+sweep publishes it again.
 
-Nearly all messages take a shorter way: `frame_handler` reads the form that tocsin's nodes write straight from AMQP
+Messages of one run take a shorter way: `frame_handler` reads the form that tocsin's nodes write straight from AMQP
 frames. A worker needs only the run, the attempt and the kind of task, and decoding the whole message through py-amqp,
 kombu and Celery costs more than half of the consumer's thread. Messages in any other form are declined and go through
 `strategy`: another encoder, an unknown task, a body with more in it. Both pass deliveries to `Executor.submit`.
@@ -17,7 +18,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
@@ -30,7 +31,7 @@ from tocsin.ids import RunKey, parse_run_id
 from tocsin.security.callback_token import lease_token
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
-from tocsin_tasks.messages.acknowledgements import Verdict
+from tocsin_tasks.messages.acknowledgements import Bundle, Verdict
 from tocsin_tasks.messages.frames import DirectMessage, Take
 
 BODY_BYTES = 65_536  # messages of tocsin have about 100
@@ -45,7 +46,7 @@ _JSON = re.compile(rb".{12}[\xe0-\xff].\x10application/json", re.DOTALL)
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Delivery:
-    """Received message for an attempt. Its secret is generated at the first claim and determines the lease token."""
+    """Attempt that a message has named. Its secret is generated at the first claim and determines the lease token."""
 
     message: Any
     key: RunKey
@@ -56,14 +57,17 @@ class Delivery:
     notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
     arrived: float = field(default_factory=clock.monotonic)
+    queue: str = field(init=False)
 
-    @property
-    def queue(self) -> str:
-        return self.message.delivery_info.get("routing_key") or ""
+    def __post_init__(self) -> None:
+        self.queue = self.message.delivery_info.get("routing_key") or ""
 
     @property
     def token(self) -> UUID:
         return lease_token(self.secret)
+
+
+Submit = Callable[[Any, Sequence[Delivery]], None]  # a message and its deliveries
 
 
 def strategy(task: Any, app: Any, consumer: Any, **_: Any) -> Callable[..., None]:
@@ -73,32 +77,40 @@ def strategy(task: Any, app: Any, consumer: Any, **_: Any) -> Callable[..., None
     kind = task.name.removeprefix(TASK_PREFIX)
 
     def receive(message: Any, payload: Any, *_: Any) -> None:
-        delivery = read(message, kind)
-        if delivery is None:
+        if deliveries := read(message, kind):
+            submit(message, deliveries)
+        else:
             record_dead_message(app, message, "its body does not name a run and an attempt")
             acks.settle(message, Verdict.REJECT)
-        else:
-            submit(delivery)
 
     return receive
 
 
-def read(message: Any, kind: str = "") -> Delivery | None:
-    """Return the delivery in a message; None if the message does not contain a run and an attempt."""
+def read(message: Any, kind: str = "") -> list[Delivery]:
+    """Return the deliveries in a message; none unless each consists of a run and an attempt."""
     body = message.body
     if message.content_type != "application/json" or len(body) > BODY_BYTES:
-        return None
+        return []
     try:
         match json.loads(body):
-            case [[str(text), int(attempt)], *_] if 1 <= attempt <= ATTEMPTS and not isinstance(
-                attempt, bool
-            ):
-                key = parse_run_id(text)
+            case [first, {"more": [_, *_] as more}, *_]:
+                pairs, message = [first, *more], Bundle(message, 1 + len(more))
+            case [first, *_]:
+                pairs = [first]
             case _:
-                return None
+                return []
     except (ValueError, RecursionError):
-        return None
-    return Delivery(message=message, key=key, attempt=attempt, kind=kind) if key else None
+        return []
+    deliveries = []
+    for pair in pairs:
+        match pair:
+            case [str(text), int(attempt)] if (
+                1 <= attempt <= ATTEMPTS and attempt is not True and (key := parse_run_id(text))
+            ):
+                deliveries.append(Delivery(message=message, key=key, attempt=attempt, kind=kind))
+            case _:
+                return []
+    return deliveries
 
 
 def record_dead_message(app: Any, message: Any, reason: str) -> None:
@@ -130,7 +142,7 @@ def _plain(value: Any) -> Any:
     return json.loads(json.dumps(value, default=repr).replace("\\u0000", ""))
 
 
-def frame_handler(channel: Any, submit: Callable[[Delivery], None], kinds: frozenset[str]) -> Take:
+def frame_handler(channel: Any, submit: Submit, kinds: frozenset[str]) -> Take:
     """Return a function that submits the deliveries of this channel, and declines what it does not know.
 
     `kinds` are the kinds of task that the worker has registered.
@@ -153,7 +165,7 @@ def frame_handler(channel: Any, submit: Callable[[Delivery], None], kinds: froze
             info = info_by_route[route] = {"routing_key": route[route[0] + 2 :].decode()}
         message = DirectMessage(channel, int.from_bytes(arguments[tag_at : tag_at + 8], "big"), info)
         key = RunKey(msgspec.convert(run[1].decode(), UUID), int(run[2], 16))
-        submit(Delivery(message=message, key=key, attempt=int(run[3]), kind=kind))
+        submit(message, [Delivery(message=message, key=key, attempt=int(run[3]), kind=kind)])
         return True
 
     return take

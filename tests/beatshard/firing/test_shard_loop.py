@@ -502,3 +502,23 @@ def test_burst_is_not_read_again_until_it_is_fired(stage: Stage) -> None:
         assert not loop.run_once(monotonic() + 4).looked
     assert stage.publisher.jobs == [job]
     assert loop.run_once(monotonic() + 4).looked
+
+
+def test_woken_loop_reads_only_new_triggers_and_forgets_no_other(stage: Stage) -> None:
+    soon = stage.bench.now() + timedelta(seconds=50)
+    known, new = (stage.bench.job(at, schedule="@hourly") for at in (soon, soon + timedelta(hours=1)))
+    stage.give(known, new)
+    loop = stage.loop(look_ahead=60, poll_interval=10)
+    loop.run_once(began := monotonic())
+    with connect(stage.url) as writer, writer.transaction():
+        due = stage.bench.now() - timedelta(seconds=1)
+        writer.execute(
+            "UPDATE triggers SET fire_at = %s, scheduled_at = %s WHERE job_id = %s", (due, due, new)
+        )
+        loop.wake()
+        assert loop.run_once(began + 1).looked  # before the commit
+    loop._new_look_took, loop._new_looked_at = 0.0, began
+    loop.wake()
+    loop.run_once(began + 1)
+    assert stage.publisher.jobs == [new]
+    assert loop._due_batches.wake_at(began) == pytest.approx(began + 50, abs=20)

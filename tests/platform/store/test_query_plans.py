@@ -83,6 +83,7 @@ def test_fired_triggers_are_not_read_again_before_the_vacuum(bench: Bench) -> No
     bench.conn.execute("ALTER TABLE triggers SET (autovacuum_enabled = false); DELETE FROM triggers")
     bench.conn.execute(NODE_SESSION)
     arguments = {"partitions": [partition_of(job)], "horizon": timedelta(0), "limit": 1000, "since": ALL_TIME}
+    arguments["written_since"] = None
     explain = "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + sql.LOOK_AHEAD
     first, *_, last = (bench.conn.execute(explain, arguments).fetchone()[0][0]["Plan"] for _ in range(10))
     assert last["Shared Hit Blocks"] < 0.7 * first["Shared Hit Blocks"]

@@ -60,7 +60,9 @@ class Stream:
         )
         self.channel = SimpleNamespace(channel_id=1, callbacks={"None1": print}, connection=self.connection)
         self.submitted: list[Delivery] = []
-        read = frames.reader(self.connection, frame_handler(self.channel, self.submitted.append, KINDS))
+        read = frames.reader(
+            self.connection, frame_handler(self.channel, lambda _, runs: self.submitted.extend(runs), KINDS)
+        )
         assert read is not None
         self.read = read
 

@@ -1,4 +1,4 @@
-"""Arrays as arguments of the statements that workers execute for each batch.
+"""Arrays as arguments of the statements that nodes and workers execute for each batch.
 
 psycopg adapts a list item by item in Python, which takes many times as long as writing the array's literal here.
 """
@@ -21,6 +21,11 @@ from tocsin.ids import RunKey
 def array(items: Sequence[int | UUID | datetime | StrEnum | None]) -> str:
     """Return the literal of an array. For these types it differs from JSON only in its brackets."""
     return f"{{{msgspec.json.encode(items)[1:-1].decode()}}}"
+
+
+def columns(rows: Iterable[Sequence[Any]]) -> list[str]:
+    """Return an `array` for each column of these rows. Their texts must be fixed words, such as a status."""
+    return [array(column) for column in zip(*rows, strict=True)]
 
 
 def text_array(texts: Iterable[str | None]) -> str:

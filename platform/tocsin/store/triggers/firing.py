@@ -48,6 +48,7 @@ class LookAhead:
     now: datetime | None
     due: list[Due]
     more: frozenset[int]  # partitions with more triggers than were read
+    unseen_from: str  # oldest transaction whose triggers it may have missed
 
 
 @dataclass(slots=True, kw_only=True)
@@ -74,20 +75,27 @@ def look_ahead(
     horizon: float,
     limit: int = 1000,
     since: datetime = ALL_TIME,
+    written_since: str | None = None,
 ) -> LookAhead:
-    """Read triggers due within `horizon` seconds, at most `limit` per partition, and prepare their plans."""
+    """Read triggers due within `horizon` seconds, at most `limit` per partition, and prepare their plans.
+
+    With the `unseen_from` of an earlier look as `written_since`, only the triggers that were written since are read.
+    """
     args = {
         "partitions": array(partitions),
         "horizon": timedelta(seconds=horizon),
         "limit": limit,
         "since": since,
+        "written_since": written_since,
     }
     with session_settings(conn):
+        ((unseen_from,),) = conn.execute(sql.OLDEST_OPEN).fetchall()
         rows = conn.execute(sql.LOOK_AHEAD, args).fetchall()
-    plans.expected.clear()
-    plans.expected_with_overlap_policy.clear()
+    if written_since is None:
+        plans.expected.clear()
+        plans.expected_with_overlap_policy.clear()
     if not rows:
-        return LookAhead(now=None, due=[], more=frozenset())
+        return LookAhead(now=None, due=[], more=frozenset(), unseen_from=unseen_from)
     *_, now = rows[0]
     plans.prepare(conn, ((row[2], row[3], row[4]) for row in rows if row[2] is not None), now)
     counts: dict[tuple[int, datetime], int] = {}
@@ -102,6 +110,7 @@ def look_ahead(
         now=now,
         due=[Due(partition=p, fire_at=at, count=n) for (p, at), n in counts.items()],
         more=frozenset(p for p, n in totals.items() if n >= limit),
+        unseen_from=unseen_from,
     )
 
 

@@ -28,8 +28,9 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from msgspec import Struct
 from psycopg import Connection
-from psycopg.rows import class_row
+from psycopg.rows import args_row
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
@@ -39,6 +40,7 @@ from tocsin.model.status import Overlap, RunStatus, TriggerKind
 from tocsin.store import earlier_releases
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema import live_runs
+from tocsin.store.shards.arrays import columns
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import cancellation, creation, queueing
@@ -52,8 +54,7 @@ _RETRY_LOCKED = timedelta(milliseconds=20)
 HANGING = timedelta(hours=1)  # a run that is skipped for one of this age is notified
 
 
-@dataclass(frozen=True, slots=True)
-class _Trigger:
+class _Trigger(Struct, frozen=True):
     partition: int
     job_id: UUID
     scheduled_at: datetime
@@ -64,9 +65,12 @@ class _Trigger:
     jitter_us: int
     attempt: int
 
+    @property
+    def key(self) -> tuple[int, datetime, UUID, datetime]:
+        return self.partition, self.fire_at, self.job_id, self.scheduled_at
 
-@dataclass(frozen=True, slots=True)
-class _Job:
+
+class _Job(Struct, frozen=True):
     name: str
     tier: str
     namespace: str
@@ -85,8 +89,7 @@ class _Job:
         return self.limit.overlap is Overlap.SKIP and self.after is None
 
 
-@dataclass(frozen=True, slots=True)
-class _Candidate:
+class _Candidate(Struct, frozen=True):
     """Run to be admitted; `status` is None when it does not exist yet."""
 
     scheduled_at: datetime
@@ -133,7 +136,7 @@ def fire_with_overlap_policy(
     Each trigger has an equal share of `budget` for its missed times.
     """
     result = OverlapResult()
-    cursor = conn.cursor(row_factory=class_row(_Trigger))
+    cursor = conn.cursor(row_factory=args_row(_Trigger))
     triggers = cursor.execute(days.bind(sql.LOCK_OVERLAP_TRIGGERS), args).fetchall()
     result.due = len(triggers)
     triggers = _end_reservations(conn, triggers, args["now"], result)
@@ -187,7 +190,7 @@ def fire_with_overlap_policy(
     to_admit = {key: runs for key, runs in candidates.items() if runs}
     _replace(conn, jobs, to_admit, args["now"])
     _admit(conn, jobs, to_admit, args["now"], result)
-    if shortened and conn.execute(RELEASE_OF_JOBS, [*map(list, zip(*shortened, strict=True))]).rowcount:
+    if shortened and conn.execute(RELEASE_OF_JOBS, columns(shortened)).rowcount:
         result.advanced += [(partition, args["now"]) for partition, _ in shortened]
     return result
 
@@ -203,7 +206,9 @@ def _end_reservations(
     for trigger in triggers:
         jobs_by_kind[trigger.kind].add((trigger.partition, trigger.job_id))
     # This transaction fires the schedules that it has locked.
-    due_times = earlier_releases.end_reservations(conn, jobs_by_kind[TriggerKind.RUN] - jobs_by_kind[TriggerKind.SCHEDULE])
+    due_times = earlier_releases.end_reservations(
+        conn, jobs_by_kind[TriggerKind.RUN] - jobs_by_kind[TriggerKind.SCHEDULE]
+    )
     result.advanced += [(partition, at or now + _RETRY_LOCKED) for (partition, _), at in due_times.items()]
     return [t for t in triggers if due_times.get((t.partition, t.job_id), now) is not None]
 
@@ -265,7 +270,7 @@ def _follow(
 
 
 def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[str]) -> dict[JobKey, _Job]:
-    keys = {"partitions": [t.partition for t in triggers], "jobs": [t.job_id for t in triggers]}
+    partitions, job_ids = columns((t.partition, t.job_id) for t in triggers)
     return {
         (row.partition_id, row.job_id): _Job(
             name=row.name,
@@ -282,7 +287,9 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
             after=row.after,
             jitter_us=row.jitter_us,
         )
-        for row in named_rows(conn, sql.LOCK_JOBS, {**keys, "teams": list(teams)})
+        for row in named_rows(
+            conn, sql.LOCK_JOBS, {"partitions": partitions, "jobs": job_ids, "teams": list(teams)}
+        )
     }
 
 
@@ -292,8 +299,8 @@ def _run_states(
     """Return the status of each run, whether it is requested, and whether the schedule has created it."""
     if not triggers:
         return {}
-    keys = ([t.partition for t in triggers], [t.job_id for t in triggers], [t.scheduled_at for t in triggers])
-    rows = conn.execute(Days.of(keys[2]).bind(sql.READ_RUNS), keys)
+    keys = columns((t.partition, t.job_id, t.scheduled_at) for t in triggers)
+    rows = conn.execute(Days.of(t.scheduled_at for t in triggers).bind(sql.READ_RUNS), keys)
     return {(p, j, at): state for p, j, at, *state in rows}
 
 
@@ -301,19 +308,9 @@ def _move(
     conn: Connection, removed: Sequence[_Trigger], advanced: Sequence[tuple[_Trigger, datetime]]
 ) -> None:
     if removed:
-        conn.execute(sql.REMOVE_TRIGGERS, _trigger_keys(removed))
+        conn.execute(sql.REMOVE_TRIGGERS, columns(trigger.key for trigger in removed))
     if advanced:
-        nexts = [following for _, following in advanced]
-        conn.execute(sql.ADVANCE_OVERLAP_TRIGGERS, (*_trigger_keys([t for t, _ in advanced]), nexts))
-
-
-def _trigger_keys(triggers: Sequence[_Trigger]) -> tuple[list[Any], ...]:
-    return (
-        [t.partition for t in triggers],
-        [t.fire_at for t in triggers],
-        [t.job_id for t in triggers],
-        [t.scheduled_at for t in triggers],
-    )
+        conn.execute(sql.ADVANCE_OVERLAP_TRIGGERS, columns((*trigger.key, at) for trigger, at in advanced))
 
 
 def _record(conn: Connection, gaps: Sequence[tuple[_Trigger, CatchUpDecision]]) -> int:
@@ -363,7 +360,7 @@ def _live(conn: Connection, keys: Iterable[JobKey]) -> dict[JobKey, _Live]:
     job_keys = list(keys)
     if not job_keys:
         return {}
-    rows = conn.execute(sql.COUNT_LIVE, ([p for p, _ in job_keys], [j for _, j in job_keys]))
+    rows = conn.execute(sql.COUNT_LIVE, columns(job_keys))
     return {(p, j): _Live(*counts) for p, j, *counts in rows}
 
 
@@ -424,15 +421,15 @@ def _admit(
     ):
         if not rows:
             continue
-        columns = dict(zip(names, (list(column) for column in zip(*rows, strict=True)), strict=True))
-        for row in named_rows(conn, statement, {**columns, "now": now}):
+        arguments = dict(zip(names, columns(rows), strict=True))
+        for row in named_rows(conn, statement, {**arguments, "now": now}):
             _count(row, jobs, result)
     for number in range(max(overflowing.values(), default=0)):
         result.skipped += _drop_oldest(
             conn, [key for key, count in overflowing.items() if count > number], now
         )
     if dropped:
-        conn.execute(sql.REPORT_SKIPPED, (now, *map(list, zip(*dropped, strict=True))))
+        conn.execute(sql.REPORT_SKIPPED, (now, *columns(dropped)))
     if awaiting_permit:
         conn.execute(sql.QUEUE_FOR_PERMITS, [*map(list, zip(*awaiting_permit, strict=True))])
         result.awaiting_permit = len(awaiting_permit)

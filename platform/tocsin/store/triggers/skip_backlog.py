@@ -21,6 +21,7 @@ from tocsin.ids import RunKey
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
 from tocsin.store.schema import live_runs
+from tocsin.store.shards.arrays import columns
 from tocsin.store.shards.day_ranges import MAX_DAYS, Days, read_in_groups
 from tocsin.store.transitions import cancellation
 
@@ -72,9 +73,7 @@ def skip_overlapped(
     if not rows:
         return []
     days = live_runs.days_of_jobs(conn, [row[1] for row in rows])
-    return conn.execute(
-        days.bind(cancellation.SKIP_OVERLAPPED), (now, *map(list, zip(*rows, strict=True)))
-    ).fetchall()
+    return conn.execute(days.bind(cancellation.SKIP_OVERLAPPED), (now, *columns(rows))).fetchall()
 
 
 def busy_periods(
@@ -94,8 +93,12 @@ def busy_periods(
 def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict[JobKey, list[PreviousRun]]:
     def read(keys: Sequence[JobKey]) -> list[Any]:
         rows = [(*key, *backlogs[key]) for key in keys]
-        days = Days.of(row[2] - timedelta(days=back) for row in rows for back in range(_LOOK_BACK_DAYS + 1))
-        return conn.execute(days.bind(_PREVIOUS_RUNS), [*map(list, zip(*rows, strict=True))]).fetchall()
+        days = Days.of(
+            at - timedelta(days=back)
+            for at in {row[2] for row in rows}
+            for back in range(_LOOK_BACK_DAYS + 1)
+        )
+        return conn.execute(days.bind(_PREVIOUS_RUNS), columns(rows)).fetchall()
 
     def run_key(key: JobKey) -> RunKey:
         return RunKey(key[1], to_micros(backlogs[key].oldest))

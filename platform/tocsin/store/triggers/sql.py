@@ -23,10 +23,13 @@ CROSS JOIN LATERAL (
     SELECT fire_at, kind, spec_id, scheduled_at, jitter_us, limited FROM triggers t
     WHERE t.partition_id = o.partition_id AND t.fire_at >= %(since)s
       AND t.fire_at <= (SELECT clock_timestamp()) + %(horizon)s
+      AND (%(written_since)s::xid IS NULL OR age(t.xmin) <= (SELECT age(%(written_since)s::xid)))
     ORDER BY t.fire_at LIMIT %(limit)s
 ) t
 GROUP BY 1, 2, 3, 4, 5, 6
 """
+# The oldest transaction whose writes a later statement may not see yet.
+OLDEST_OPEN = "SELECT pg_snapshot_xmin(pg_current_snapshot())::xid::text"
 
 # Index: triggers_pkey. Cost: the due triggers of these partitions. Returns which of FIRE, DUE_DAYS and LOCK_OVERLAP_TRIGGERS have work:
 # planning any of them costs more than this query. Planning FIRE or FIRE_IDLE takes several times as long as firing a few
