@@ -1,78 +1,117 @@
-"""Process that measures how fast a scheduler of Celery sends due entries, and prints the entries a second.
+"""Lateness of Celery tasks whose entries are due in the same minute, with each scheduler of `celery beat`.
 
-    python ops/bench/beats.py beat|redbeat COUNT BROKER REDIS
+    python ops/bench/beats.py [--entries 2000] [--rounds 1] [--cases CASE …]
 
-Each is used as documented, with its default settings.
+Only `celery beat` runs, with default settings. A task is late by the time at which the app's queue receives it. Each
+measurement takes at least a minute.
 """
 
 from __future__ import annotations
 
-import logging
+import argparse
+import os
+import subprocess
 import sys
 import time
-from datetime import UTC, datetime, timedelta
-from typing import Any
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+import report
+import stand
+from kombu import Connection
+from report import Figure
+
+from tocsin.config import topology
+from tocsin.embedded import EmbeddedBroker
+
+_HERE = Path(__file__).parent
+_START, _START_PER_ENTRY = 15, 0.01  # seconds in which a scheduler stores its entries
+_PATIENCE = 900  # seconds
 
 
-def _celery(broker: str, **conf: Any) -> Any:
-    from celery import Celery
+class Case(NamedTuple):
+    """Scheduler, the place of its entries, and the case that it is compared with."""
 
-    app = Celery("peer", broker=broker)
-    app.conf.update(task_ignore_result=True, **conf)
-    return app
-
-
-def _sends(app: Any, scheduler: Any, count: int) -> float:
-    """Tick the scheduler until `count` messages are sent; return the messages per second."""
-    sent, send = 0, scheduler.apply_async
-
-    def counting_send(*args: Any, **kwargs: Any) -> Any:
-        nonlocal sent
-        sent += 1
-        return send(*args, **kwargs)
-
-    scheduler.apply_async = counting_send
-    started_at = time.perf_counter()
-    while sent < count:
-        scheduler.tick()
-    return count / (time.perf_counter() - started_at)
+    scheduler: str
+    broker: str = "Redis"
+    has_rows: bool = False
+    peer: str = ""
 
 
-def beat(count: int, broker: str, redis: str) -> float:
-    """Measure Celery's built-in scheduler with entries in memory."""
-    from celery.beat import Scheduler
-    from celery.schedules import schedule
-
-    app = _celery(broker)
-    past = datetime.now(UTC) - timedelta(hours=2)
-    app.conf.beat_schedule = {
-        f"e{n}": {"task": "noop", "schedule": schedule(timedelta(hours=1), app=app)} for n in range(count)
-    }
-    scheduler = Scheduler(app, lazy=True)
-    scheduler.setup_schedule()
-    scheduler.merge_inplace(app.conf.beat_schedule)
-    for entry in scheduler.schedule.values():
-        entry.last_run_at = past
-    return _sends(app, scheduler, count)
+CASES = {
+    "RedBeat": Case("redbeat.RedBeatScheduler"),
+    "tocsin": Case("beatshard.Scheduler", peer="RedBeat"),
+    "celery beat": Case("celery.beat.PersistentScheduler"),
+    "RedBeat on RabbitMQ": Case("redbeat.RedBeatScheduler", "RabbitMQ"),
+    "tocsin on RabbitMQ": Case("beatshard.Scheduler", "RabbitMQ", peer="RedBeat on RabbitMQ"),
+    "django-celery-beat": Case("django_celery_beat.schedulers.DatabaseScheduler", has_rows=True),
+    "tocsin with Django": Case("beatshard.DjangoScheduler", has_rows=True, peer="django-celery-beat"),
+}
 
 
-def redbeat(count: int, broker: str, redis: str) -> float:
-    """Measure RedBeat with entries in Redis."""
-    from celery.schedules import schedule
-    from redbeat import RedBeatScheduler, RedBeatSchedulerEntry
+def _environment(broker: str, redis: str, entries: int, minute: int) -> dict[str, str]:
+    variables = {"BROKER": broker, "REDIS": redis, "ENTRIES": entries, "MINUTE": minute}
+    return {**os.environ, "PYTHONPATH": str(_HERE), **{f"BENCH_{k}": str(v) for k, v in variables.items()}}
 
-    app = _celery(broker, redbeat_redis_url=redis, redbeat_lock_key=None)
-    scheduler = RedBeatScheduler(app, lazy=True)
-    past = datetime.now(UTC) - timedelta(hours=2)
-    for number in range(count):
-        every = schedule(timedelta(hours=1), app=app)
-        entry = RedBeatSchedulerEntry(f"e{number}", "noop", every, app=app)
-        entry.last_run_at = past
-        entry.save()
-        entry.reschedule(past)
-    return _sends(app, scheduler, count)
+
+def lateness(servers: stand.Stand, case: Case, entries: int) -> float:
+    """Return the seconds after which the queue has 99 % of the tasks."""
+    with ExitStack() as stack:
+        redis = stack.enter_context(EmbeddedBroker()).url
+        broker = redis if case.broker == "Redis" else servers.broker
+        database = stand.new_database(stack, servers).database
+        due = (time.time() + _START + _START_PER_ENTRY * entries * (1 + case.has_rows)) // 60 * 60 + 60
+        env = _environment(broker, redis, entries, time.gmtime(due).tm_min) | {
+            "TOCSIN_DATABASE_URL": database
+        }
+        if case.has_rows:
+            env["BENCH_DJANGO_URL"] = stand.new_database(stack, servers).database
+            subprocess.run([sys.executable, str(_HERE / "beat_app.py")], env=env, check=True)
+        connection = stack.enter_context(Connection(broker))  # type: ignore[no-untyped-call]
+        connection.default_channel.queue_delete("celery")
+        command = ["-m", "celery", "-q", "-A", "beat_app", "beat", "-S", case.scheduler]
+        beat = stand.child(stack, command, env, cwd=report.scratch())
+        stack.callback(beat.kill)  # some schedulers take minutes to store their entries
+        time.sleep(due - time.time())
+        while (topology.depth(connection, "celery") or 0) < 0.99 * entries:
+            if beat.poll() is not None or time.time() > due + _PATIENCE:
+                raise SystemExit(f"{case.scheduler} has not sent its tasks")
+            time.sleep(0.03)
+        return time.time() - due
+
+
+def bare_loop(entries: int) -> float:
+    """Return the seconds in which a loop of `apply_async` sends the tasks to Redis."""
+    with EmbeddedBroker() as redis:
+        env = _environment(redis.url, redis.url, entries, 0)
+        return float(subprocess.check_output([sys.executable, str(_HERE / "beat_app.py")], env=env))
+
+
+def main() -> None:
+    """Measure and report."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--entries", type=int, default=2000)
+    parser.add_argument(
+        "--rounds", type=int, default=1, help="of RedBeat and tocsin; the other cases have one"
+    )
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES))
+    options = parser.parse_args()
+    repeated = [name for name in ("RedBeat", "tocsin") if name in options.cases]
+    seconds: dict[str, float] = {}
+    with stand.servers() as servers:
+        report.write([Figure(figure="entries", value=options.entries, unit="")])
+        for name in repeated * (options.rounds - 1) + [name for name in CASES if name in options.cases]:
+            case = CASES[name]
+            seconds[name] = lateness(servers, case, options.entries)
+            reference = seconds.get(case.peer)
+            conditions = f"reference: {case.peer}" if reference else ""
+            figures = [Figure(figure=f"{name}, lateness p99", value=seconds[name], unit="s", reference=reference, conditions=conditions)]  # fmt: skip
+            if name == "tocsin":
+                loop = bare_loop(options.entries)
+                figures.append(Figure(figure="tocsin, compared with a loop", value=seconds[name], unit="s", reference=loop, conditions="reference: a loop of `apply_async`"))  # fmt: skip
+            report.write(figures)
 
 
 if __name__ == "__main__":
-    logging.disable(logging.ERROR)
-    print({"beat": beat, "redbeat": redbeat}[sys.argv[1]](int(sys.argv[2]), *sys.argv[3:5]))
+    main()

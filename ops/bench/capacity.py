@@ -15,7 +15,7 @@ from typing import Any
 
 from simulation import Station, lateness, percentile
 
-from tocsin.config.settings import Settings
+from tocsin.config.settings import SLOTS_PER_TARGET, Settings
 
 # Fraction of PostgreSQL's work per run that is spent on firing. Measured: a run that is already queued costs 76 µs,
 # compared with 186 µs from trigger to completion.
@@ -24,7 +24,6 @@ AVERAGE, PEAK, DAYS, JOBS = 2_000, 50_000, 30, 10_000_000
 SMALL, MIDNIGHT = 300, 5_000  # load of a single company: runs per second, and runs due at midnight
 LOW, HIGH = 100, 500  # runs per second that `spread.py` measures
 SLOTS = Settings.model_fields["worker_slots"].default
-HOST_SHARE = 0.9 * 0.8  # of the slots: that of the tier `default`, and that of one target
 BUSY = 0.5  # target for the average CPU utilisation
 SHAPES = ("plain", "usual")
 ROLES = ("node", "postgres", "rabbitmq", "worker")
@@ -63,27 +62,17 @@ def costs(values: dict[str, float], burst: str) -> dict[str, float]:
     return {role: max(values[f"{burst}, CPU of {role}"], 1.0) / 1e6 for role in (*ROLES, "target")}
 
 
-def costs_when_due(values: dict[str, float], burst: str) -> dict[str, float]:
-    """Return the part of `costs` that remains at the due time of a single burst, and the share of firing in it.
-
-    Workers fire the runs that they have prepared, so no node has to.
-    """
-    ahead = {role: values.get(f"{burst}, CPU of {role} ahead", 0.0) / 1e6 for role in (*ROLES, "target")}
-    remaining = {role: max(cost - ahead[role], 1e-6) for role, cost in costs(values, burst).items()}
-    return remaining | {"firing": 0.01 if ahead["worker"] else FIRING}
-
-
 def stations(cost: dict[str, float], cluster: Cluster | None) -> tuple[list[Station], dict[str, float]]:
     """Return the stations and the cores per host of a cluster, or of the two-core benchmark machine for `None`."""
-    firing = cost.get("firing", FIRING)
     if cluster is None:
         same_host = {"host": "one"}
         pipeline = [
             Station(name="node", cost=cost["node"], processes=1, **same_host),
-            Station(name="firing", cost=cost["postgres"] * firing, processes=1, **same_host),
+            Station(name="firing", cost=cost["postgres"] * FIRING, processes=1, **same_host),
             Station(name="broker", cost=cost["rabbitmq"], processes=2, **same_host),
-            Station(name="claims", cost=cost["postgres"] * (1 - firing), processes=2, **same_host),
-            Station(name="worker", cost=cost["worker"] + cost["target"], processes=1, **same_host),
+            Station(name="claims", cost=cost["postgres"] * (1 - FIRING), processes=2, **same_host),
+            Station(name="hosts", cost=cost["target"], processes=1, **same_host),
+            Station(name="worker", cost=cost["worker"], processes=1, **same_host),
         ]
         return pipeline, {"one": 2.0}
     database, broker = cluster.shards * cluster.cores, cluster.brokers * cluster.broker_cores
@@ -91,12 +80,12 @@ def stations(cost: dict[str, float], cluster: Cluster | None) -> tuple[list[Stat
         Station(name="node", cost=cost["node"], processes=cluster.nodes, host="nodes"),
         Station(
             name="firing",
-            cost=cost["postgres"] * firing,
+            cost=cost["postgres"] * FIRING,
             processes=cluster.nodes * cluster.shards,
             host="database",
         ),
         Station(name="broker", cost=cost["rabbitmq"] * REPLICAS, processes=broker, host="broker"),
-        Station(name="claims", cost=cost["postgres"] * (1 - firing), processes=database, host="database"),
+        Station(name="claims", cost=cost["postgres"] * (1 - FIRING), processes=database, host="database"),
         Station(name="worker", cost=cost["worker"], processes=cluster.workers, host="workers"),
     ]
     cores = {"nodes": cluster.nodes, "database": database, "broker": broker, "workers": cluster.workers}
@@ -164,7 +153,7 @@ def _store(values: dict[str, float]) -> str:
 
 def _burst(values: dict[str, float]) -> str:
     """Render the section on bursts, for clusters of several sizes."""
-    by_shape = {shape: costs_when_due(values, f"{shape}, large burst") for shape in SHAPES}
+    by_shape = {shape: costs(values, f"{shape}, large burst") for shape in SHAPES}
     plain, usual = (simulated(cost, MODEST, MIDNIGHT)[1] for cost in by_shape.values())
     seconds = [
         sum(cost[role] * (REPLICAS if role == "rabbitmq" else 1) for role in ROLES) * PEAK
@@ -174,14 +163,13 @@ def _burst(values: dict[str, float]) -> str:
         _PEAK.format(
             peak=PEAK, midnight=MIDNIGHT, plain=plain, usual=usual, nodes=MODEST.nodes, workers=MODEST.workers,
             cores=MODEST.cores, brokers=MODEST.brokers, all=MODEST.all_cores, slots=SLOTS, seconds=seconds,
-            host_slots=round(SLOTS * HOST_SHARE),
+            host_slots=SLOTS_PER_TARGET,
         )
     ]  # fmt: skip
     for (shape, cost), cluster in product(by_shape.items(), CLUSTERS):
-        whole = costs(values, f"{shape}, large burst")  # a lasting load leaves no time to work ahead
         percentiles = [
             simulated(cost, cluster, PEAK),
-            *(simulated(whole, cluster, PEAK, 10, jitter) for jitter in (0, 60)),
+            *(simulated(cost, cluster, PEAK, 10, jitter) for jitter in (0, 60)),
         ]
         cells = " | ".join(f"{p50:.1f} s, {p99:.1f} s" for p50, p99 in percentiles)
         lines.append(
@@ -198,7 +186,7 @@ def measured(results: dict[str, Any]) -> list[tuple[str, int, tuple[float, float
         count, p50, p99 = (
             values[f"{shape}, {size}, {name}"] for name in ("jobs", "lateness p50", "lateness p99")
         )
-        distribution = lateness([(0.0, count)], *stations(costs_when_due(values, f"{shape}, {size}"), None))
+        distribution = lateness([(0.0, count)], *stations(costs(values, f"{shape}, {size}"), None))
         comparisons.append(
             (shape, int(count), (p50, p99), (percentile(distribution, 0.5), percentile(distribution, 0.99)))
         )
@@ -266,16 +254,17 @@ The figures in this section are simulated. Consider a small cluster with {all} c
 If {midnight:,} runs are due at midnight, this cluster starts 99% of them within {plain:.1f} s for plain jobs, or within {usual:.1f} s for usual jobs.
 
 **Slow calls** need worker slots rather than cores. A worker process has {slots} slots (`TOCSIN_WORKER_SLOTS`), of which one host gets
-[up to {host_slots}](../reference/task-kinds.md#slots). For a steady load, you need at least *runs per second × seconds per call ÷ {host_slots}* worker processes. To start a whole burst immediately, you need
-*runs in the burst ÷ {host_slots}* worker processes. The figures below assume that targets respond immediately.
+[up to {host_slots}](../reference/task-kinds.md#slots). For a steady load on one host, you need at least *runs per second × seconds per call ÷ {host_slots}* worker processes.
+The figures below are for the hosts of the benchmark, for which a worker runs out of CPU before it runs out of slots.
 
-A burst of {peak:,} runs needs {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual jobs, not counting its [preparation](scaling.md#bursts).
-To start the usual jobs within one second, you therefore need at least {seconds[1]:.0f} cores.
+A burst of {peak:,} runs needs {seconds[0]:.0f} s of CPU for plain jobs and {seconds[1]:.0f} s for usual jobs.
+To start the usual jobs within one second, you therefore need at least {seconds[1]:.0f} cores. Each worker also pays for its own [TLS handshakes](scaling.md#bursts), so
+many workers with few runs each are slower than the table says.
 
 The table shows how late runs start, as median and 99th percentile, for three loads:
 
-- **One burst** has {peak:,} runs, which the workers prepare before they are due.
-- **Ten bursts** of that size follow each other, one each second. The workers have no time to prepare them.
+- **One burst** has {peak:,} runs.
+- **Ten bursts** of that size follow each other, one each second.
 - **Ten bursts, jitter** is the same load with `jitter: 60s`, which spreads each burst over a minute.
 
 | jobs | nodes | shards | brokers | workers | cores | one burst | ten bursts | ten bursts, jitter |

@@ -26,7 +26,7 @@ from tests.support.receiver import Receiver
 from tocsin import Client
 from tocsin.embedded import EmbeddedBroker
 
-HEALTHY_HOSTS = 4
+_QUIET = 3  # seconds before the runs are due, in which the node already reads them
 _BATCH = 1000  # jobs per request
 _CREATION_RATE = 1000  # jobs per second, at least
 _ARRIVAL_RATE = 1000  # runs per second that the workers receive, at least
@@ -39,12 +39,11 @@ def _apply(client: Client, jobs: list[dict[str, Any]]) -> None:
         )
 
 
-def _p99_during(targets: list[shapes.Target], seconds: float) -> float:
+def _p99_during(target: shapes.Target, seconds: float) -> float:
     """Return the p99 of the calls that arrive from now on."""
 
     def read() -> list[float]:
-        responses = (httpx.get(f"{target.http}/delays", trust_env=False) for target in targets)
-        return sorted(delay for response in responses for delay in response.json())
+        return sorted(httpx.get(f"{target.http[0]}/delays", trust_env=False).json())
 
     read()
     time.sleep(seconds)
@@ -59,27 +58,26 @@ def _count(client: Client, status: str) -> int:
 def measure(servers: stand.Stand, name: str, options: argparse.Namespace) -> list[Figure]:
     """Return the figures of one broker."""
     with ExitStack() as stack:
-        targets = [shapes.start_target(stack) for _ in range(HEALTHY_HOSTS)]
-        hanging = stack.enter_context(Receiver(Path(targets[0].directory, "hanging.jsonl")))
+        target = shapes.start_target(stack)
+        hanging = stack.enter_context(Receiver(Path(target.directory, "hanging.jsonl")))
         url, _ = stand.tocsin(stack, stand.new_database(stack, servers))
         client = stack.enter_context(Client(url, timeout=300))
         first, jobs = datetime.now(UTC), []
         for number in range(options.rate * PERIOD):
             due = first + timedelta(seconds=number / options.rate)
-            jobs.append(job := shapes.job("plain", number, due, targets[number % HEALTHY_HOSTS]))
+            jobs.append(job := shapes.job("plain", number, due, target))
             job["schedule"]["every"] = f"{PERIOD}s"
         _apply(client, jobs)
 
-        # The measurement without the host ends before the workers begin to prepare its runs.
-        lead = 3 + options.waiting / _CREATION_RATE
-        due = datetime.now(UTC) + timedelta(seconds=2 * lead + options.seconds)
+        creation = 3 + options.waiting / _CREATION_RATE
+        due = datetime.now(UTC) + timedelta(seconds=creation + _QUIET + options.seconds)
         job = {"task": {"http": {"url": f"{hanging.url}/hold"}}, "labels": {"host": "hanging"}}
         job["schedule"] = {"at": due.isoformat()}
         _apply(client, [job | {"name": f"hanging-{number}"} for number in range(options.waiting)])
-        time.sleep(max(0.0, due.timestamp() - lead - options.seconds - time.time()))
-        alone = _p99_during(targets, options.seconds)
-        arrival = _p99_during(targets, due.timestamp() - time.time() + 3 + options.waiting / _ARRIVAL_RATE)
-        waiting = _p99_during(targets, options.seconds)
+        time.sleep(max(0.0, due.timestamp() - _QUIET - options.seconds - time.time()))
+        alone = _p99_during(target, options.seconds)
+        arrival = _p99_during(target, due.timestamp() - time.time() + 3 + options.waiting / _ARRIVAL_RATE)
+        waiting = _p99_during(target, options.seconds)
 
         hanging.release()
         began = time.monotonic()

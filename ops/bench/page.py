@@ -14,6 +14,7 @@ import statistics
 import subprocess
 from collections import defaultdict
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -38,11 +39,16 @@ CHAPTERS = {
         "one node and two workers, and receives the starts in batches. Absurd has two workers, and DBOS executes workflows in eight "
         "threads of the application, all on the same PostgreSQL. CPU is that of all processes, for one workflow.",
     ),
+    "beats": (
+        "Celery beat",
+        "The entries of a `beat_schedule`, or the rows of django-celery-beat, are due in the same minute. Only `celery beat` runs, on Redis "
+        "unless RabbitMQ is named. Lateness is measured at the app's queue.",
+    ),
     "shapes": (
-        "Job shapes",
+        "Bursts",
         "Jobs are created through the REST API and are all due in the same second. Their target measures the lateness. Each burst "
         "is the first of one new node and one new worker. The CPU of a run is that of node, worker, PostgreSQL and RabbitMQ, "
-        "including their idle work and their preparation of the burst.",
+        "including their idle work and the node's planning before the burst.",
     ),
     "spread": (
         "Runs one by one",
@@ -51,7 +57,7 @@ CHAPTERS = {
     ),
     "neighbours": (
         "A host that hangs",
-        "One worker makes 100 calls a second to four healthy hosts, whose lateness is measured. Then 10,000 runs of the same team and "
+        "One worker makes 100 calls a second to healthy hosts, whose lateness is measured. Then 10,000 runs of the same team and "
         "tier become due in one second, for a host that accepts their requests and does not respond.",
     ),
     "size": (
@@ -72,6 +78,7 @@ CHAPTERS = {
 MAIN = (
     "clients",
     "backlog",
+    "beats",
     "shapes",
     "spread",
 )  # benchmarks behind docs/operation/performance.md and docs/operation/capacity.md
@@ -102,6 +109,7 @@ _JOBS = """The benchmarks use two kinds of HTTP jobs:
 - A *usual* job sends a signed HTTPS request with a secret and a templated JSON body. Each usual job has its own schedule, the overlap
   policy `skip` and a [service level](../guides/service-levels.md).
 
+The jobs call 20 hosts. Half of the responses take more than 0.3 s, and one in a hundred takes 3 s. One in a hundred calls fails and is retried.
 A *burst* is a large number of jobs that are due in the same second.
 """
 _METHOD = """
@@ -115,7 +123,7 @@ The benchmarks use tocsin as you do: through the command line, the REST API and 
 - the server that the jobs call, and the systems that tocsin is compared with
 
 Machines differ and are noisy, so trust ratios more than absolute figures. Both sides of a ratio are measured in the same benchmark.
-The figures for workflows and for the burst of {jobs} jobs are medians of {rounds} measurements. {others}
+The figures for workflows, for the burst of {jobs} jobs, and for tocsin's beat and RedBeat on Redis are medians of {rounds} measurements. {others}
 
 `make bench ARGS=--main` installs the servers and measures for about 40 minutes. The command writes this page,
 [Capacity planning](capacity.md) and [the list of all figures](../internals/benchmarks.md). It also measures Temporal if `temporal` is on the PATH.
@@ -201,6 +209,7 @@ def text(results: Results) -> str:
     subjects = {
         "clients": "Workflows and `apply`",
         "backlog": "Backlog of workflows",
+        "beats": "Celery beat",
         "spread": "Steady loads",
         "shapes": "All other figures",
     }
@@ -224,13 +233,13 @@ def _medians(results: Results) -> dict[str, float]:
 
 def _headline(results: Results) -> str:
     values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
-    plain, usual = (number(values[f"{shape}, burst, runs started"]) for shape in _SHAPES)
-    beat, redbeat = (number(values[f"{peer}, entries sent"]) for peer in ("beat", "redbeat"))
+    plain, usual = (capacity.bound(values[f"{shape}, burst, lateness p99"]) for shape in _SHAPES)
+    own, redbeat, beat = (_beat(values, case) for case in ("tocsin", "RedBeat", "celery beat"))
     rows = [
         f"| [Speed](docs/operation/performance.md) on {cores}, with database and broker | tocsin | Others |",
         "|---|---|---|",
-        f"| {number(values['plain, burst, jobs'])} schedules due together | executes {plain} HTTP calls a second, {usual} signed HTTPS calls"
-        f" | celery beat sends {beat} tasks a second, RedBeat {redbeat} |",
+        f"| {number(values['entries'])} entries of `beat_schedule` due together, 99 % sent within | {own} | RedBeat: {redbeat}, celery beat: {beat} |",
+        f"| {number(values['plain, burst, jobs'])} calls due together, to hosts that take 0.3 s, 99 % started within | {plain} with HTTP, {usual} with signed HTTPS | |",
     ]
     for steps in (1, 10):
         own, peer = (
@@ -240,6 +249,11 @@ def _headline(results: Results) -> str:
         )
         rows.append(f"| {steps}-step workflows, called from threads | {own} | DBOS: {peer} |")
     return "\n".join(rows)
+
+
+def _beat(values: dict[str, float], case: str) -> str:
+    seconds = values.get(f"{case}, lateness p99")
+    return "not measured" if seconds is None else capacity.bound(seconds)
 
 
 def _modes(values: dict[str, float], system: str, figure: str) -> list[float]:
@@ -274,6 +288,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
     def value(figure: str) -> str:
         return number(values[figure])
 
+    beat = partial(_beat, values)
+
     def both(figure: str, unit: str = "") -> str:
         return f"{value(f'plain, {figure}')}{unit} for plain jobs and {value(f'usual, {figure}')}{unit} for usual ones"
 
@@ -303,8 +319,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
             "How many runs a second?",
             f"In a burst of {large} jobs, tocsin starts {value('plain, large burst, runs started')} plain or"
             f" {value('usual, large burst, runs started')} usual runs a second. The machine has {cores}, which also"
-            " run PostgreSQL and RabbitMQ. A steady load reaches a lower rate, because workers can [prepare](scaling.md#bursts) only a burst"
-            " in advance.",
+            " run PostgreSQL, RabbitMQ and the hosts. Much of the time of usual jobs is spent on [TLS handshakes](scaling.md#bursts).",
         ),
         (
             "How late do they start?",
@@ -313,10 +328,12 @@ def _answers(results: Results) -> list[tuple[str, str]]:
             f" {capacity.bound(values['500 a second, lateness p99'])}.",
         ),
         (
-            "How does it compare?",
-            f"With {value('plain, burst, jobs')} schedules due together, celery beat sends {value('beat, entries sent')} tasks a second to the"
-            f" broker, and RedBeat sends {value('redbeat, entries sent')}. tocsin records and executes {value('plain, burst, runs started')} plain"
-            f" or {value('usual, burst, runs started')} usual runs a second.",
+            "How does it compare with celery beat?",
+            f"The table shows the time in which 99 % of {value('entries')} tasks that are due together reach the app's queue.\n\n"
+            "| Entries | Broker | tocsin | Others |\n|---|---|---:|---|\n"
+            f"| `beat_schedule` | Redis | {beat('tocsin')} | RedBeat: {beat('RedBeat')}, celery beat: {beat('celery beat')} |\n"
+            f"| `beat_schedule` | RabbitMQ | {beat('tocsin on RabbitMQ')} | RedBeat: {beat('RedBeat on RabbitMQ')} |\n"
+            f"| Django's rows | Redis | {beat('tocsin with Django')} | django-celery-beat: {beat('django-celery-beat')} |",
         ),
         (
             "How fast are workflows?",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -59,7 +60,7 @@ def versions() -> str:
     server = subprocess.check_output([StockPostgres.binaries() / "postgres", "--version"], text=True).split()[
         2
     ]
-    return f"{machine}; PostgreSQL {server} with default settings; Python {platform.python_version()}; {', '.join(packages)}"
+    return f"{machine}; PostgreSQL {server} with default settings; Python {platform.python_version()} with {' '.join(ssl.OPENSSL_VERSION.split()[:2])}; {', '.join(packages)}"
 
 
 def write(figures: list[Figure]) -> None:

@@ -1,10 +1,9 @@
-"""Start lateness and CPU of a run for bursts of jobs as people write them, compared with the plainest job.
+"""Start lateness and CPU of a run for bursts of plain and usual jobs, whose hosts take time (`witness.py`).
 
-    python ops/bench/shapes.py [--jobs 4000] [--large-jobs 40000] [--rounds 1] [--shapes SHAPE …] [--large SHAPE …]
+    python ops/bench/shapes.py [--jobs 4000] [--large-jobs 40000] [--rounds 1] [--large-rounds 1]
 
 Jobs are created through the REST API and are all due in the same second; their target measures the lateness. Each
-burst has a new database and new processes (one node, one worker), as after scaling up for the top of the hour. Bursts
-of `plain` and `usual` jobs are repeated `--rounds` times. Celery beat and RedBeat then send as many entries.
+burst has a new database and new processes (one node, one worker), as after scaling up for the top of the hour.
 """
 
 from __future__ import annotations
@@ -25,27 +24,18 @@ import httpx
 import report
 import stand
 from report import Figure
-from usage import Meter
+from usage import Meter, resident
 
 from tocsin import Client
-from tocsin.embedded import EmbeddedBroker
 
 SHAPES = {
     "plain": "GET, one schedule for all",
-    "usual": "`secure`, `own-schedule`, `skip` and `monitored` together",
-    "secure": "HTTPS, a secret, a JSON body with a template, a signature",
-    "own-schedule": "no two jobs share a schedule",
-    "one-off": "each job has its own instant",
-    "skip": "overlap policy `skip`",
-    "monitored": "a service level and a channel",
-    "shared-limit": "a concurrency limit of 500",
-    "quota": "a quota of 500 concurrent runs",
+    "usual": "HTTPS, a secret, a template, a signature, its own schedule, `skip`, a service level",
 }
 ROLES = ("node", "postgres", "rabbitmq", "worker")
 _BATCH = 500  # jobs per request
-_BEFORE, _BEFORE_PER_JOB = 6, 0.001  # seconds in which nodes and workers prepare; their CPU time counts
-_SAMPLE = timedelta(seconds=0.1)  # before the due time, so that reading the CPU time delays no run
-_AFTER = 1.5  # seconds after the last call, in which workers store the outcomes
+_BEFORE = timedelta(seconds=4)  # in which the node plans the runs; its CPU time counts
+_AFTER = 3  # seconds after the last call, in which hosts respond and the worker stores the outcomes
 _PATIENCE = 900  # seconds
 _SIZES = """
 SELECT sum(pg_total_relation_size(oid)) FILTER (WHERE relname !~ '^(runs|attempts|run_outputs|audit|idempotency)')::float8,
@@ -60,8 +50,8 @@ class Target:
     """Process of `witness.py`, and the directory with its certificate."""
 
     pid: int
-    http: str
-    https: str
+    http: Sequence[str]  # URLs of its hosts
+    https: Sequence[str]
     directory: Path
 
 
@@ -71,7 +61,7 @@ class Burst:
 
     delays: list[float]  # sorted
     cpu: dict[str, float]  # seconds per run, by role
-    cpu_ahead: dict[str, float]  # the part of it before the due time
+    worker_mib: float  # at its peak
     creation_rate: float
     job_bytes: float
     history_bytes: float
@@ -87,28 +77,20 @@ class Burst:
 
 def job(shape: str, number: int, due: datetime, target: Target) -> dict[str, Any]:
     """Return the document of a job."""
+    host = number % len(target.http)
     document: dict[str, Any] = {
         "name": f"job-{number}",
         "schedule": {"every": "1h", "anchor": due.isoformat()},
-        "task": {"http": {"url": f"{target.http}/tenants/{number}", "method": "GET"}},
+        "task": {"http": {"url": f"{target.http[host]}/tenants/{number}", "method": "GET"}},
     }
-    if shape in ("secure", "usual"):
-        body = {"tenant": number, "day": "{{ nominalDate }}"}
+    if shape == "usual":
         document["task"]["http"] = {
-            "url": f"{target.https}/tenants/{number}",
+            "url": f"{target.https[host]}/tenants/{number}",
             "auth": {"bearer": "${secret:token}"},
-            "json": body,
+            "json": {"tenant": number, "day": "{{ nominalDate }}"},
         }
-    if shape in ("own-schedule", "usual"):
         document["schedule"]["every"] = f"{3600 + number}s"
-    if shape == "one-off":
-        document["schedule"] = {"at": (due + timedelta(microseconds=number)).isoformat()}
-    if shape in ("skip", "usual"):
-        document["concurrency"] = "skip"
-    if shape in ("monitored", "usual"):
-        document |= {"serviceLevel": {"succeedWithin": "5m"}, "notify": "alerts"}
-    if shape == "shared-limit":
-        document["concurrency"] = {"key": "partner", "max": 500}
+        document |= {"concurrency": "skip", "serviceLevel": {"succeedWithin": "5m"}, "notify": "alerts"}
     return document
 
 
@@ -126,13 +108,11 @@ def start_target(stack: ExitStack) -> Target:
         stack, [str(Path(__file__).with_name("witness.py")), certificate, key], {}, stdout=subprocess.PIPE
     )
     assert process.stdout is not None
-    http, https = process.stdout.readline().split()
-    return Target(
-        pid=process.pid,
-        http=f"http://127.0.0.1:{http}",
-        https=f"https://127.0.0.1:{https}",
-        directory=directory,
+    http, https = (
+        [f"{scheme}://127.0.0.1:{port}" for port in process.stdout.readline().split()]
+        for scheme in ("http", "https")
     )
+    return Target(pid=process.pid, http=http, https=https, directory=directory)
 
 
 def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: float | None = None) -> Burst:
@@ -141,21 +121,19 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
     `rate`: jobs created per second, from which the due time follows; by default a sample's.
     """
     settings = {"TOCSIN_SECRET_KEY": "k" * 40, "SSL_CERT_FILE": str(target.directory / "certificate.pem")}
-    if shape in ("secure", "usual"):
+    if shape == "usual":
         settings["TOCSIN_SIGNING_KEY"] = "s" * 32
-    if shape == "quota":
-        (target.directory / "policy.yaml").write_text("quotas:\n  default: {runsAtOnce: 500}\n")
-        settings["TOCSIN_POLICY_FILE"] = str(target.directory / "policy.yaml")
-    lead = timedelta(seconds=_BEFORE + _BEFORE_PER_JOB * count)
     with ExitStack() as stack:
         installation = servers if servers.is_in_use else stand.new_database(stack, servers)
         url, pids = stand.tocsin(stack, installation, **settings)
         client = stack.enter_context(Client(url, timeout=_PATIENCE))
-        witness = stack.enter_context(httpx.Client(base_url=target.http, timeout=_PATIENCE, trust_env=False))
+        witness = stack.enter_context(
+            httpx.Client(base_url=target.http[0], timeout=_PATIENCE, trust_env=False)
+        )
         conn = stack.enter_context(stand.connect(installation.database))
         client.request("PUT", "/secrets/token", {"value": "t" * 32})
         if not servers.is_in_use:
-            client.create_job({"name": "alerts", "task": {"notice": {"webhook": f"{target.http}/alerts"}}})
+            client.create_job({"name": "alerts", "task": {"notice": {"webhook": f"{target.http[0]}/alerts"}}})
         offset = int(time.monotonic()) * 10**6 if servers.is_in_use else 0  # earlier loads have taken names
 
         def create(numbers: Sequence[int], due: datetime) -> float | None:
@@ -167,7 +145,7 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
                     for number in numbers[first : first + _BATCH]
                 ]
                 client.request("POST", "/jobs/apply", {"jobs": jobs})
-                if datetime.now(UTC) > due - lead:
+                if datetime.now(UTC) > due - _BEFORE:
                     return None
             return len(numbers) / (time.monotonic() - began)
 
@@ -182,19 +160,18 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
             create(sample[:1], later)
             rate = create(sample[1:], later)
             assert rate is not None
-        seconds = count / rate * 1.3 + 2
-        due = (datetime.now(UTC) + lead + timedelta(seconds=seconds)).replace(microsecond=0)
+        seconds = count / rate * 1.15 + 2
+        due = (datetime.now(UTC) + _BEFORE + timedelta(seconds=seconds)).replace(microsecond=0)
         empty = sizes()
         creation_rate = create(range(count), due)
         if creation_rate is None:
             stack.close()
             print(f"{shape}: the jobs were not created in time; starting again", file=sys.stderr)
             return measure(servers, target, shape, count, rate / 1.5)
-        stand.wait_until(conn, due - lead)
+        stand.wait_until(conn, due - _BEFORE)
         before, meter = sizes(), Meter(pids | {"target": target.pid})
         meter.start()
-        stand.wait_until(conn, due - _SAMPLE)
-        ahead = meter.seconds()
+        stand.wait_until(conn, due)
         while int(witness.get("/count").text) < count:
             if datetime.now(UTC) > due + timedelta(seconds=_PATIENCE):
                 raise SystemExit(f"the burst of {shape} jobs has not ended within {_PATIENCE} s")
@@ -204,24 +181,16 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
         cpu, after = meter.seconds(), sizes()
         return Burst(
             delays=sorted(witness.get("/delays").json()), cpu={role: used / count for role, used in cpu.items()},
-            cpu_ahead={role: used / count for role, used in ahead.items()},
+            worker_mib=resident(pids["worker"], "VmHWM"),
             creation_rate=creation_rate, job_bytes=(before[0] - empty[0]) / count,
             history_bytes=(after[1] - before[1]) / count, wal_bytes=(after[2] - before[2]) / count,
         )  # fmt: skip
 
 
-def bare_lateness(target: Target, count: int) -> float:
-    """Return the p99 lateness of `bare_sender.py`, in seconds."""
-    script, certificate = Path(__file__).with_name("bare_sender.py"), target.directory / "certificate.pem"
-    subprocess.run([sys.executable, str(script), target.https, str(certificate), str(count)], check=True)
-    delays: list[float] = sorted(httpx.get(f"{target.http}/delays", trust_env=False).json())
-    return delays[int(count * 0.99)]
-
-
 def figures_of(
     shape: str, size: str, burst: Burst, reference: Burst | None, reference_name: str
 ) -> list[Figure]:
-    """Return the figures of a burst; all details only for `plain` and `usual`."""
+    """Return the figures of a burst."""
     name, count = f"{shape}, {size}", len(burst.delays)
     conditions = f"{count:,} jobs" + (f"; reference: {reference_name}" if reference else "")
     figures = [
@@ -234,18 +203,16 @@ def figures_of(
         ("runs started", count / burst.delays[-1], "/s"),
     ]
     details += [(f"CPU of {role}", burst.cpu[role] * 1e6, "µs") for role in (*ROLES, "target")]
-    details += [(f"CPU of {role} ahead", burst.cpu_ahead[role] * 1e6, "µs") for role in (*ROLES, "target")]
+    details.append(("memory of the worker", burst.worker_mib, "MiB"))
     if size == "large burst":
         details += [("jobs created", burst.creation_rate, "/s"), ("a job", burst.job_bytes, "bytes")]
         details += [
             ("a run in the history", burst.history_bytes, "bytes"),
             ("WAL of a run", burst.wal_bytes, "bytes"),
         ]
-    if shape in ("plain", "usual"):
-        figures += [
-            Figure(figure=f"{name}, {detail}", value=value, unit=unit) for detail, value, unit in details
-        ]
-    return figures
+    return figures + [
+        Figure(figure=f"{name}, {detail}", value=value, unit=unit) for detail, value, unit in details
+    ]
 
 
 def main() -> None:
@@ -254,61 +221,19 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=4000)
     parser.add_argument("--large-jobs", type=int, default=40_000)
     parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--shapes", nargs="*", choices=SHAPES, default=list(SHAPES), help="besides `plain`")
-    parser.add_argument(
-        "--large", nargs="*", choices=SHAPES, default=list(SHAPES), help="shapes of large bursts"
-    )
+    parser.add_argument("--large-rounds", type=int, default=1, help="of usual jobs; plain jobs have one")
     options = parser.parse_args()
-    once = [
-        shape for shape in dict.fromkeys([*options.shapes, *options.large]) if shape not in ("plain", "usual")
-    ]
-    repeated = ["plain", *(["usual"] if "usual" in options.shapes + options.large else [])]
     bursts: dict[str, list[Burst]] = {}
     with stand.servers() as servers, ExitStack() as stack:
         target = start_target(stack)
-        for shape in repeated * options.rounds + once:
+        for shape in list(SHAPES) * options.rounds:
             bursts.setdefault(shape, []).append(burst := measure(servers, target, shape, options.jobs))
             reference = None if shape == "plain" else bursts["plain"][-1]
             report.write(figures_of(shape, "burst", burst, reference, "`plain`"))
-            if shape == "usual":
-                figure = Figure(
-                    figure="usual, burst, lateness p99 compared",
-                    value=burst.lateness(0.99),
-                    unit="s",
-                    reference=bare_lateness(target, options.jobs),
-                    conditions="reference: a bare sender with open connections",
-                )
-                report.write([figure])
-        large: dict[str, Burst] = {}
-        for shape in options.large:
-            median = sorted(bursts[shape], key=lambda burst: burst.total_cpu)[len(bursts[shape]) // 2]
-            large[shape] = burst = measure(servers, target, shape, options.large_jobs, median.creation_rate)
+        for shape in ["plain", *["usual"] * options.large_rounds]:
+            median = sorted(bursts[shape], key=lambda burst: burst.lateness(0.99))[len(bursts[shape]) // 2]
+            burst = measure(servers, target, shape, options.large_jobs, median.creation_rate)
             report.write(figures_of(shape, "large burst", burst, median, f"{options.jobs:,} jobs"))
-        if large.keys() >= {
-            "plain",
-            "usual",
-        }:  # small bursts include a larger share of the idle processes' CPU time
-            usual, plain = (large[shape].total_cpu * 1e6 for shape in ("usual", "plain"))
-            report.write(
-                [
-                    Figure(
-                        figure="usual, large burst, CPU compared",
-                        value=usual,
-                        unit="µs",
-                        reference=plain,
-                        conditions="reference: `plain`, large burst",
-                    )
-                ]
-            )
-        redis = stack.enter_context(EmbeddedBroker())
-        for name, place in (("beat", "memory"), ("redbeat", "Redis")):
-            script = Path(__file__).with_name("beats.py")
-            command = [sys.executable, str(script), name, str(options.jobs), servers.broker, redis.url]
-            rate = float(subprocess.check_output(command, timeout=_PATIENCE).splitlines()[-1])
-            conditions = f"{options.jobs:,} entries in {place}, no confirms"
-            report.write(
-                [Figure(figure=f"{name}, entries sent", value=rate, unit="/s", conditions=conditions)]
-            )
 
 
 if __name__ == "__main__":

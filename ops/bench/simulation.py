@@ -6,7 +6,7 @@ fixed number of processes, each of which uses at most one core. Stations on one 
 equal share is met in full.
 
 Time advances in steps, and runs are modelled as a continuous flow. The model ignores disks, networks, garbage
-collection, slow targets, and a batch's wait for its last member. `FLOOR` represents the latency of an idle cluster.
+collection, slots, and a batch's wait for its last member. `FLOOR` represents the latency of an idle cluster.
 """
 
 from __future__ import annotations

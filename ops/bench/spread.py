@@ -1,8 +1,8 @@
 """CPU and lateness of runs that become due one by one, as they do for most of the day.
 
-    python ops/bench/spread.py [--rates 10 100 500] [--seconds 20] [--burst 4000]
+    python ops/bench/spread.py [--rates 100 500 1000] [--seconds 20]
 
-Jobs with the overlap policy `skip` run every ten seconds, evenly spread. The reference is a burst of plain jobs.
+Jobs with the overlap policy `skip` run every ten seconds, evenly spread, and call the hosts of `witness.py`.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ def measure(
     with ExitStack() as stack:
         url, pids = stand.tocsin(stack, servers if servers.is_in_use else stand.new_database(stack, servers))
         client = stack.enter_context(Client(url, timeout=300))
-        witness = stack.enter_context(httpx.Client(base_url=target.http, trust_env=False))
+        witness = stack.enter_context(httpx.Client(base_url=target.http[0], trust_env=False))
         first, jobs = datetime.now(UTC), []
         for number in range(rate * PERIOD):
-            job = shapes.job("skip", number, first + timedelta(seconds=number / rate), target)
+            job = shapes.job("plain", number, first + timedelta(seconds=number / rate), target)
             job["schedule"]["every"] = f"{PERIOD}s"
-            jobs.append({"job": job | {"name": f"spread-{number}"}})
+            jobs.append({"job": job | {"name": f"spread-{number}", "concurrency": "skip"}})
         for start in range(0, len(jobs), _BATCH):
             client.request("POST", "/jobs/apply", {"jobs": jobs[start : start + _BATCH]})
         time.sleep(min(seconds, PERIOD))  # for the node's first maintenance and its caches
@@ -57,20 +57,18 @@ def p99(delays: list[float]) -> float:
 def main() -> None:
     """Measure and report."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--rates", type=int, nargs="+", default=[10, 100, 500], help="runs a second")
+    parser.add_argument("--rates", type=int, nargs="+", default=[100, 500, 1000], help="runs a second")
     parser.add_argument("--seconds", type=float, default=20)
-    parser.add_argument("--burst", type=int, default=4000, help="jobs of the reference")
     options = parser.parse_args()
     with stand.servers() as servers, ExitStack() as stack:
         target = shapes.start_target(stack)
-        reference = shapes.measure(servers, target, "plain", options.burst).total_cpu * 1e6
-        conditions = f"reference: a burst of {options.burst:,} plain jobs"
         for rate in options.rates:
             cpu, delays = measure(servers, target, rate, options.seconds)
             name = f"{rate} a second"
             report.write([
-                Figure(figure=f"{name}, CPU of a run", value=sum(cpu.values()) * 1e6, unit="µs", reference=reference, conditions=conditions),
+                Figure(figure=f"{name}, CPU of a run", value=sum(cpu.values()) * 1e6, unit="µs"),
                 *(Figure(figure=f"{name}, CPU of {role}", value=used * 1e6, unit="µs") for role, used in cpu.items()),
+                Figure(figure=f"{name}, runs started", value=len(delays) / options.seconds, unit="/s"),
                 Figure(figure=f"{name}, lateness p99", value=p99(delays), unit="s"),
             ])  # fmt: skip
 

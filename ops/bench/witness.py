@@ -1,22 +1,31 @@
-"""HTTP and HTTPS target that records how late each run arrives: `witness.py CERTIFICATE KEY` prints both ports.
+"""Hosts that take time and sometimes fail, and record how late each run arrives.
 
-`GET /count` returns the number of calls, and `GET /delays` returns their delays in seconds and forgets them.
+`witness.py CERTIFICATE KEY` prints the HTTP ports in one line, and the HTTPS ports in the next. `GET /count` returns
+the number of first attempts, and `GET /delays` returns their delays in seconds and forgets them.
 """
 
 from __future__ import annotations
 
 import asyncio
+import asyncio.sslproto
 import json
+import random
 import re
+import resource
 import ssl
 import sys
 import time
 from datetime import datetime
 from typing import Any
 
+HOSTS = 20
+MEDIAN_SECONDS = 0.3  # of a log-normal distribution, whose p99 is ten times as long
+FAILING = 0.01  # share of the first attempts that get a 503
 _LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
 _SCHEDULED_AT = re.compile(rb"(?i)\r\ntocsin-nominal-time: *([^\r]+)")
+_FIRST_ATTEMPT = re.compile(rb"(?i)\r\ntocsin-attempt: *1(\r|$)")
 _delays: list[float] = []
+_random = random.Random(0)
 
 
 class Witness(asyncio.Protocol):
@@ -31,27 +40,37 @@ class Witness(asyncio.Protocol):
         length = _LENGTH.search(head)
         if not separator or len(content) < (int(length[1]) if length else 0):
             return
-        self._buffer, body = b"", b"ok"
+        self._buffer = b""
         if head.startswith(b"GET /count"):
-            body = b"%d" % len(_delays)
+            self._respond(200, b"%d" % len(_delays))
         elif head.startswith(b"GET /delays"):
-            body = json.dumps(_delays).encode()
+            self._respond(200, json.dumps(_delays).encode())
             _delays.clear()
-        elif scheduled_at := _SCHEDULED_AT.search(head):
-            _delays.append(time.time() - datetime.fromisoformat(scheduled_at[1].decode()).timestamp())
-        self._transport.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+        elif b" /tenants/" in head and _FIRST_ATTEMPT.search(head) and (at := _SCHEDULED_AT.search(head)):
+            _delays.append(time.time() - datetime.fromisoformat(at[1].decode()).timestamp())
+            seconds = MEDIAN_SECONDS * _random.lognormvariate(0, 1)
+            status = 503 if _random.random() < FAILING else 200
+            asyncio.get_running_loop().call_later(seconds, self._respond, status)
+        else:
+            self._respond(200)
+
+    def _respond(self, status: int, body: bytes = b"ok") -> None:
+        self._transport.write(b"HTTP/1.1 %d -\r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body))
 
 
 async def serve(certificate: str, key: str) -> None:
     """Serve requests until the process is terminated."""
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    asyncio.sslproto.SSLProtocol.max_size = 16_384  # the default would make this process the bottleneck
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificate, key)
     loop = asyncio.get_running_loop()
-    servers = [
-        await loop.create_server(Witness, "127.0.0.1", 0, backlog=4096, ssl=tls) for tls in (None, context)
-    ]
-    print(*(server.sockets[0].getsockname()[1] for server in servers), flush=True)
-    await servers[0].serve_forever()
+    for tls in (None, context):
+        servers = [
+            await loop.create_server(Witness, "127.0.0.1", 0, backlog=4096, ssl=tls) for _ in range(HOSTS)
+        ]
+        print(*(server.sockets[0].getsockname()[1] for server in servers), flush=True)
+    await asyncio.Event().wait()
 
 
 if __name__ == "__main__":

@@ -29,15 +29,12 @@ FIGURES = {
         "DBOS, 10-step backlog, rate",
         "Absurd, 10-step backlog, rate",
     ],
-    "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run", "redbeat, entries sent"],
+    "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run"],
+    "beats": ["tocsin, lateness p99", "RedBeat, lateness p99", "tocsin, compared with a loop"],
     "spread": ["100 a second, CPU of a run", "500 a second, lateness p99"],
     "neighbours": ["Redis, while the runs wait, lateness p99", "Redis, all runs succeed after the recovery"],
     "size": ["page Runs, p95", "burst, CPU of a run", "100 a second, lateness p99"],
     "apply": ["apply, new", "apply, unchanged", "apply, changed", "apply, removed"],
-    "limits": [
-        "slowest start beside a limited key",
-        "calls at once of the limited team",
-    ],
     "streams": ["delay, 2 concurrent, p99", "items without pauses"],
     "shard-move": ["pause of writes", "whole move"],
 }
