@@ -80,13 +80,13 @@ class PipelinedProducer(Producer):
 
     def publish(self, body: Any, routing_key: Any = None, *args: Any, **options: Any) -> Any:
         self._check(options | {"routing_key": routing_key})
-        entities = options.get("exchange"), *(options.get("declare") or ())
-        route = tuple(getattr(entity, "name", entity) for entity in entities)
+        declared = options.get("declare") or ()
+        route = tuple(getattr(entity, "name", entity) for entity in (options.get("exchange"), *declared))
         with self._using_channel():
             # The first message of a route is confirmed alone, because a wrong exchange or queue closes the channel.
             if is_new := route not in self._routes:
                 self._pipeline.confirm()
-            elif all(entity.can_cache_declaration for entity in entities[1:]):
+            elif all(entity.can_cache_declaration for entity in declared):
                 options["declare"] = None  # kombu would copy each of them, and then find it declared
             result = super().publish(body, routing_key, *args, **options)  # type: ignore[no-untyped-call]
             if is_new:
