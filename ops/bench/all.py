@@ -50,7 +50,7 @@ BENCHES = {
     ),
     "shapes": Bench(
         script="shapes",
-        full=_arguments("--rounds 3"),
+        full=_arguments("--rounds 3 --large-rounds 3"),
         main=_arguments("--rounds 3"),
         small=_arguments("--jobs 100 --large-jobs 300"),
     ),
