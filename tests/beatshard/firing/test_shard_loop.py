@@ -522,3 +522,17 @@ def test_woken_loop_reads_only_new_triggers_and_forgets_no_other(stage: Stage) -
     loop.run_once(began + 1)
     assert stage.publisher.jobs == [new]
     assert loop._due_batches.wake_at(began) == pytest.approx(began + 50, abs=20)
+
+
+def test_large_burst_is_planned_in_batches(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tocsin.store.triggers.firing.MAX_PLANS_AHEAD", 1)
+    past = stage.bench.now() - timedelta(seconds=5)
+    jobs = [stage.bench.job(past + timedelta(seconds=number), schedule="@hourly") for number in range(3)]
+    stage.give(*jobs)
+    loop = stage.loop()
+    stage.publisher.backlog = 1_000_000  # nothing is fired meanwhile
+    loop.run_once(monotonic())
+    assert [scheduled_at for _, scheduled_at, _ in loop._plans._plans] == [past]
+    stage.publisher.backlog = 0
+    rounds(loop, lambda: len(stage.publisher.jobs) == 3)
+    assert set(stage.publisher.jobs) == set(jobs)

@@ -10,9 +10,11 @@ connection broke), nothing is returned and the partition must be acquired again:
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from operator import itemgetter
 from typing import Any
 
 from msgspec.structs import replace
@@ -29,6 +31,7 @@ from tocsin.store.triggers.overlap_firing import fire_with_overlap_policy
 from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
 from tocsin.store.triggers.plans import ExpectedKeys, Key, PlanCache
 
+MAX_PLANS_AHEAD = 4000  # in one look, during which nothing is fired; further ones are made with their batches
 _FEW = 100  # partitions or triggers; with more, planning is a small part of a statement's cost
 
 
@@ -77,7 +80,7 @@ def look_ahead(
     since: datetime = ALL_TIME,
     written_since: str | None = None,
 ) -> LookAhead:
-    """Read triggers due within `horizon` seconds, at most `limit` per partition, and prepare their plans.
+    """Read triggers due within `horizon` seconds, at most `limit` per partition, and prepare the first plans.
 
     With the `unseen_from` of an earlier look as `written_since`, only the triggers that were written since are read.
     """
@@ -97,7 +100,8 @@ def look_ahead(
     if not rows:
         return LookAhead(now=None, due=[], more=frozenset(), unseen_from=unseen_from)
     *_, now = rows[0]
-    plans.prepare(conn, ((row[2], row[3], row[4]) for row in rows if row[2] is not None), now)
+    keys = {(row[2], row[3], row[4]) for row in rows if row[2] is not None}
+    plans.prepare(conn, heapq.nsmallest(MAX_PLANS_AHEAD, keys, key=itemgetter(1)), now)
     counts: dict[tuple[int, datetime], int] = {}
     totals: dict[int, int] = {}
     for partition, fire_at, spec_id, scheduled_at, jitter_us, has_overlap_policy, count, _ in rows:
