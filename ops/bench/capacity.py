@@ -253,7 +253,7 @@ The figures in this section are simulated. Consider a small cluster with {all} c
 
 If {midnight:,} runs are due at midnight, this cluster starts 99% of them within {plain:.1f} s for plain jobs, or within {usual:.1f} s for usual jobs.
 
-**Slow calls** need worker slots rather than cores. A worker process has {slots} slots (`TOCSIN_WORKER_SLOTS`), of which one host gets
+**Slow calls** need worker slots rather than cores. A worker process has {slots:,} slots (`TOCSIN_WORKER_SLOTS`), of which one host gets
 [up to {host_slots}](../reference/task-kinds.md#slots). For a steady load on one host, you need at least *runs per second × seconds per call ÷ {host_slots}* worker processes.
 The figures below are for the hosts of the benchmark, for which a worker runs out of CPU before it runs out of slots.
 
