@@ -15,6 +15,8 @@ from tests.support.previous import RELEASES
 _LEVELS = ("debug", "info", "warning", "error", "exception", "critical")
 _FORM = re.compile(r"[a-z][a-z0-9]*(_[a-z0-9]+)*( \w+=[^\s:]+)*(: .+)?", re.DOTALL)
 _EVENT = re.compile(rf'\b(?:log|logger)\.(?:{"|".join(_LEVELS)})\(\s*"([a-z]+_[a-z_]+)[ ":]')
+# Events of 0.5.0 about the preparation of bursts, which no longer takes place.
+_OF_PREPARATION = ["burst_announced", "preparation_failed"]
 
 
 def wrong_messages(source: str) -> list[str]:
@@ -61,4 +63,4 @@ def test_events_of_earlier_releases_can_still_be_found(release: str) -> None:
         for groups in re.findall(r'"(?!formerly=)(\w+)|formerly=(\w+)', text)
     }
     assert len(events) > 50
-    assert sorted(events - names) == []
+    assert sorted(events - names) == (_OF_PREPARATION if release == "7b7bb463" else [])

@@ -527,12 +527,20 @@ def test_woken_loop_reads_only_new_triggers_and_forgets_no_other(stage: Stage) -
 def test_large_burst_is_planned_in_batches(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tocsin.store.triggers.firing.MAX_PLANS_AHEAD", 1)
     past = stage.bench.now() - timedelta(seconds=5)
-    jobs = [stage.bench.job(past + timedelta(seconds=number), schedule="@hourly") for number in range(3)]
+    jobs = [
+        stage.bench.job(past + timedelta(hours=1, seconds=number), schedule="@hourly") for number in range(3)
+    ]
     stage.give(*jobs)
     loop = stage.loop()
-    stage.publisher.backlog = 1_000_000  # nothing is fired meanwhile
     loop.run_once(monotonic())
-    assert [scheduled_at for _, scheduled_at, _ in loop._plans._plans] == [past]
+    stage.bench.conn.execute(
+        "UPDATE triggers SET fire_at = fire_at - '1h'::interval, scheduled_at = scheduled_at - '1h'::interval"
+    )
+    planned, plan = [], loop._plans._plan
+    monkeypatch.setattr(loop._plans, "_plan", lambda key, now: planned.append(key[1]) or plan(key, now))
+    stage.publisher.backlog = 1_000_000  # nothing is fired meanwhile
+    loop.run_once(monotonic() + 2)
+    assert planned == [past]
     stage.publisher.backlog = 0
     rounds(loop, lambda: len(stage.publisher.jobs) == 3)
     assert set(stage.publisher.jobs) == set(jobs)
