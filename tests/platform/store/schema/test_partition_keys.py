@@ -80,6 +80,7 @@ WITHOUT_PARTITIONS = {
     "cluster.workers.REGISTER",
     "cluster.workers.UNREGISTER",
     "triggers.sql.NOTIFY_CANCEL",
+    "triggers.sql.OLDEST_OPEN",
 }
 
 
