@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import report
 import stand
-from kombu import Connection
+from kombu.connection import Connection
 from report import Figure
 
 from tocsin.config import topology

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import redis
 from celery import Celery
+from kombu import Connection, Exchange, Queue
 
 from tests.support.command_line import tocsin
 from tests.support.paths import APPS
@@ -64,6 +65,9 @@ class Company:
     def __init__(self, platform: Platform, folder: Any) -> None:
         self.platform, self.folder = platform, folder
         self.headers = {team: self.token(team, Role.EDITOR) for team in ("billing", "shop")}
+        # As its Celery worker would: the broker drops a message whose routing key has no binding yet.
+        with Connection(platform.broker_url) as broker:
+            Queue("billing", Exchange("billing"), "billing").declare(channel=broker.default_channel)
         common = {"PYTHONPATH": str(APPS), "LEDGER_FOLDER": str(folder)}
         self.workers = [
             platform.process(

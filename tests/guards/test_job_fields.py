@@ -101,7 +101,8 @@ def spellings(field: str) -> Iterator[Any]:
 
 def celery_message(task: Any) -> Any:
     with Celery(broker="memory://", set_as_current=False) as app:
-        messages, producer = [], PipelinedProducer(app)
+        messages: list[Any] = []
+        producer: Any = PipelinedProducer(app)
         producer.publish = lambda body, **fields: messages.append((body, fields | {"reply_to": None}))
         CeleryRunner(Settings())._send_by_name(
             app, task, CLAIM.scheduled_at, {}, producer=producer, task_id="a"
