@@ -20,6 +20,7 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.model.status import Reason
 from tocsin.store.attempts import leases, results, returned_steps, workflow_facts
 from tocsin.store.attempts.records import Ending, Lease, Result
+from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.runs.output import Output
 from tocsin.store.service_levels import sql as service_level_sql
 from tocsin.store.shards import async_connections
@@ -28,6 +29,7 @@ from tocsin.store.shards.session import settings_sql
 from tocsin.store.transitions import attempts, creation, details, queueing, workflows
 from tocsin.store.triggers import firing, sql
 from tocsin.store.triggers.partitions import ALL_TIME
+from tocsin.store.triggers.sql import COUNT_LIVE
 from tocsin.store.workflows import sql as workflow_sql
 
 DUE = 300
@@ -237,7 +239,7 @@ def test_generic_plans_of_a_new_day_stay_good_when_it_fills(
     statements = (
         attempts.CLAIM, leases.CLAIM_WORKFLOWS, workflow_facts.READ, returned_steps.READ,
         queueing.SEND_NOTIFIED, workflows.STORE_TASKS, creation.START_CHILDREN, workflow_sql.APPEND,
-        workflow_sql.INBOX, workflow_sql.HISTORY,
+        workflow_sql.INBOX, workflow_sql.HISTORY, RELEASE_OF_JOBS, COUNT_LIVE,
     )  # fmt: skip
     table.conn.execute(
         settings_sql(async_connections.tuning_with(async_connections.GENERIC_PLANS), local=False)

@@ -5,7 +5,7 @@ Parameters are named; `now` is the database's time. Triggers before `since` are 
 """
 
 from tocsin.store.run_sql import accounts
-from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
+from tocsin.store.run_sql.overlap_queue import IS_REQUESTED, LIVE_RUNS_OF_JOB
 from tocsin.store.run_sql.routing import LIMIT_KEY
 from tocsin.store.run_sql.trigger_times import rounded
 from tocsin.store.transitions.creation import ADVANCE_TRIGGER
@@ -90,9 +90,8 @@ SELECT r.partition_id, r.job_id, count(*) FILTER (WHERE {_IS_ACTIVE} AND is_requ
        coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}'),
        min(r.scheduled_at) FILTER (WHERE r.origin = 'schedule' AND NOT {accounts.HAS_BEGUN} AND NOT is_requested)
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
-JOIN live_runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id
+CROSS JOIN LATERAL {LIVE_RUNS_OF_JOB} r
 CROSS JOIN LATERAL (SELECT {IS_REQUESTED}) AS kind (is_requested)
-WHERE r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
 GROUP BY 1, 2
 """
 
