@@ -15,7 +15,7 @@ import threading
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from math import inf
 from typing import Any
 
@@ -314,14 +314,11 @@ class ShardLoop:
             self._due_batches.replace([], monotonic())
             return
         before = monotonic()
-        since = self._trigger_cursor.begin()
-        look = firing.look_ahead(conn, self._plans, owned, self._settings.look_ahead, _PER_PARTITION, since)
-        self._trigger_cursor.end(min((due.fire_at for due in look.due), default=None))
+        due_triggers = self._read_due(conn, owned, self._trigger_cursor.begin(), None)
+        self._trigger_cursor.end(min((due.fire_at for due in due_triggers), default=None))
         self._looked_at = monotonic()
-        self._look_took, self._unseen_from = self._looked_at - before, look.unseen_from
-        if look.now is not None:
-            self._offset = look.now.timestamp() - (before + monotonic()) / 2
-        entries = [(due.fire_at.timestamp() - self._offset, due.partition, due.count) for due in look.due]
+        self._look_took = self._looked_at - before
+        entries = [(due.fire_at.timestamp() - self._offset, due.partition, due.count) for due in due_triggers]
         self._due_batches.replace(entries, monotonic())
 
     def _look_for_new(self, conn: psycopg.Connection[Any]) -> None:
@@ -329,15 +326,24 @@ class ShardLoop:
         self._is_woken = False
         if self._halted or not (owned := list(self._ownership.owned)):
             return
-        before, since = monotonic(), self._trigger_cursor.since
-        look = firing.look_ahead(
-            conn, self._plans, owned, self._settings.look_ahead, _PER_PARTITION, since, self._unseen_from
-        )
-        self._new_looked_at = now = monotonic()
-        self._new_look_took, self._unseen_from = now - before, look.unseen_from
+        before = monotonic()
+        self._expect(self._read_due(conn, owned, self._trigger_cursor.since, self._unseen_from))
+        self._new_looked_at = monotonic()
+        self._new_look_took = self._new_looked_at - before
+
+    def _read_due(
+        self, conn: psycopg.Connection[Any], owned: list[int], since: datetime, written_since: str | None
+    ) -> list[firing.Due]:
+        before, horizon = monotonic(), self._settings.look_ahead
+        look = firing.look_ahead(conn, self._plans, owned, horizon, _PER_PARTITION, since, written_since)
+        self._unseen_from = look.unseen_from
         if look.now is not None:
-            self._offset = look.now.timestamp() - (before + now) / 2
-        for due in look.due:
+            self._offset = look.now.timestamp() - (before + monotonic()) / 2
+        return look.due
+
+    def _expect(self, due_triggers: Sequence[firing.Due]) -> None:
+        now = monotonic()
+        for due in due_triggers:
             self._due_batches.add(due.fire_at.timestamp() - self._offset, due.partition, now, due.count)
 
     def _fire(self, conn: psycopg.Connection[Any]) -> int:
@@ -397,9 +403,7 @@ class ShardLoop:
             log.info(
                 "triggers_dropped stale=%d skipped=%d gaps=%d", result.stale, result.skipped, result.gaps
             )
-        for due in result.next_due:
-            at = due.fire_at.timestamp() - self._offset
-            self._due_batches.add(at, due.partition, monotonic(), due.count)
+        self._expect(result.next_due)
         if result.gaps or result.excluded or result.due >= _PER_PARTITION:
             self._next["look"] = 0.0  # more triggers may be due, or the next scheduled time as well
 
