@@ -38,12 +38,14 @@ from tocsin.store.shards import Shard
 from tocsin.store.shards.transactions import WouldBlockError, without_blocking
 from tocsin_api.auth import tokens
 from tocsin_api.http.batching import ShardBatches
+from tocsin_api.http.body_limits import LARGE_REQUESTS, WAITING_LARGE_REQUESTS, read_body
 from tocsin_api.http.items import ItemsBody
 from tocsin_api.http.long_poll import Waiters
 from tocsin_api.http.query import NoQuery, WaitQuery, parse_query
 from tocsin_api.http.request import PATCH, Call, Operation, idempotency_key, without_response_fields
 from tocsin_api.http.responses import ApiError, ApiResponse, UnknownKeyError, problem_of, respond
 from tocsin_api.http.streams import EVENTS
+from tocsin_api.routes import callbacks
 from tocsin_api.routes.quotas import REQUESTS
 
 T = TypeVar("T")
@@ -59,6 +61,7 @@ KEEPALIVE_SECONDS = 15.0  # after which an idle stream sends an empty line, so t
 ANONYMOUS = Principal(name="nobody", namespace="default", role=Role.VIEWER)
 SLASH = "%2F"  # slash within a path parameter, such as a child workflow's ID; decoded only after routing
 LIMITS = "tocsin.limits"  # key of the request's scope that holds extra response headers
+BRIEF = "tocsin.is_brief"  # key of the request's scope for `Call.is_brief`
 # Problems that end a stream.
 _PERMANENT_CODES = frozenset({"unauthenticated", "forbidden", "not_found", "gone", "bad_cursor"})
 _PREFIX = re.compile(r"(/[\w.~-]+)+", re.ASCII)
@@ -73,6 +76,7 @@ class Resources:
     limiter: CapacityLimiter  # threads
     wakeups: CapacityLimiter  # threads for requests after a wait, since many may wake at the same time
     probes: CapacityLimiter  # threads for `/readyz`, so that a load balancer does not remove busy processes
+    large_requests: CapacityLimiter
     waiters: Waiters
     batches: dict[Shard, ShardBatches]
 
@@ -91,6 +95,7 @@ class _Runtime:
     resources: Resources
     credentials: str
     is_small: bool = True
+    may_wait: bool = True  # a request over `body_limit` would keep its memory and its turn
     in_crowd: bool = False  # one of many that need a thread at the same time: after a wait, or in one request
 
     async def compute(self, work: Callable[[], T]) -> T:
@@ -112,7 +117,12 @@ class _Runtime:
     ) -> ApiResponse:
         waiters, end, woken = self.resources.waiters, monotonic() + seconds, False
         self.in_crowd = self.is_small = True
-        while not response.final and not waiters.closed and (remaining := end - monotonic()) > 0:
+        while (
+            self.may_wait
+            and not response.final
+            and not waiters.closed
+            and (remaining := end - monotonic()) > 0
+        ):
             # A run that woke its waiter and is still not final is being moved to another shard.
             if response.awaited is None or woken:
                 await anyio.sleep(min(POLL_SECONDS, remaining))
@@ -136,6 +146,7 @@ def create_resources(settings: Settings) -> Resources:
         CapacityLimiter(THREADS),
         CapacityLimiter(THREADS // 2),
         CapacityLimiter(THREADS),
+        CapacityLimiter(LARGE_REQUESTS),
         Waiters(settings.shards, batches),
         batches,
     )
@@ -227,6 +238,7 @@ def _call_of(settings: Settings, request: Request, operation: Operation, resourc
         url_path=request.scope["path"].removeprefix("/v1"),
         version_path="/v1" if request.scope["path"].startswith("/v1/") else "",
         url_query=tuple(request.query_params.multi_items()),
+        is_brief=request.scope.get(BRIEF, False),
     )
 
 
@@ -296,8 +308,28 @@ async def _stream(
 async def _serve(
     settings: Settings, operation: Operation, request: Request, resources: Resources
 ) -> ApiResponse:
-    raw = await _body(request, settings.body_limit)
     call = _call_of(settings, request, operation, resources)
+    runtime = cast(_Runtime, call.runtime)
+
+    async def admit() -> None:
+        await runtime.in_thread(
+            lambda: (
+                callbacks.check_token(call) if operation.token else _authorize(call, operation, request.scope)
+            )
+        )
+        if resources.large_requests.statistics().tasks_waiting >= WAITING_LARGE_REQUESTS:
+            raise ApiError("overloaded", f"{WAITING_LARGE_REQUESTS} large requests are already waiting")
+
+    limit = settings.value_body_limit if operation.has_values else settings.body_limit
+    raw = await read_body(request, settings.body_limit, limit, admit)
+    runtime.may_wait = len(raw) <= settings.body_limit
+    async with nullcontext() if runtime.may_wait else resources.large_requests:
+        if not runtime.may_wait and await request.is_disconnected():
+            raise ClientDisconnect  # its sender has given up, and will repeat it
+        return await _handle(call, operation, request, raw)
+
+
+async def _handle(call: Call, operation: Operation, request: Request, raw: bytes) -> ApiResponse:
     runtime, handler = cast(_Runtime, call.runtime), cast(Callable[[Call], Any], operation.handler)
     runtime.is_small = len(raw) <= LOOP_BYTES
 
@@ -312,7 +344,7 @@ async def _serve(
         if iscoroutinefunction(handler):
             return cast(ApiResponse, await handler(await runtime.compute(decoded)))
         if operation.name == "ready":
-            return await _in_thread(decode_and_handle, resources.probes, runtime.credentials)
+            return await _in_thread(decode_and_handle, runtime.resources.probes, runtime.credentials)
         return await runtime.in_thread(decode_and_handle)
 
     response = await handle()
@@ -345,26 +377,6 @@ async def _in_thread(work: Callable[[], T], limiter: CapacityLimiter, credential
             del _active_requests[credentials]
 
 
-async def _body(request: Request, limit: int) -> bytes:
-    """Read the whole body. Raises ApiError `payload_too_large`, with or without a Content-Length header."""
-    too_large = ApiError(
-        "payload_too_large",
-        f"the body is larger than {limit} bytes",
-        fix=f"send a body of at most {limit} bytes, or ask an operator to raise TOCSIN_BODY_LIMIT",
-        headers={"connection": "close"},
-    )
-    declared = request.headers.get("content-length", "")
-    if declared.isdecimal() and int(declared) > limit:
-        raise too_large
-    chunks, size = [], 0
-    async for chunk in request.stream():
-        size += len(chunk)
-        if size > limit:
-            raise too_large
-        chunks.append(chunk)
-    return b"".join(chunks)
-
-
 def _decode(call: Call, operation: Operation, raw: bytes, media_type: str) -> Call:
     query = parse_query(operation.query or NoQuery, call.url_query)
     body: Any = None
@@ -379,7 +391,13 @@ def _decode(call: Call, operation: Operation, raw: bytes, media_type: str) -> Ca
         if operation.request in (JobDocument, PATCH):
             value = without_response_fields(value)
         body = value if isinstance(operation.request, str) else parse(operation.request, value)
-    call = replace(call, query=query, body=body, raw_body=None if operation.secret else value)
+    call = replace(
+        call,
+        query=query,
+        body=body,
+        raw_body=None if operation.secret else value,
+        is_large=len(raw) > call.settings.body_limit,
+    )
     return (
         idempotency_key(call, operation.method, json_body.canonical(value)) if operation.idempotent else call
     )

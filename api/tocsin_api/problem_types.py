@@ -259,7 +259,8 @@ TYPES: dict[str, ProblemType] = {
             "payload_too_large",
             413,
             "The body is too large",
-            "The size of a body is limited (`TOCSIN_BODY_LIMIT`, in bytes), with or without a Content-Length header.",
+            "The size of a body is limited (`TOCSIN_BODY_LIMIT`, in bytes), with or without a Content-Length header. "
+            "By default, the start of a workflow, a message to a workflow and a callback can have 16 MiB.",
             "send a smaller body",
         ),
         _type(

@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0072. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0073. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -161,7 +161,8 @@ CREATE TABLE runs (
     stands_for timestamptz,
     repeats smallint,  -- how often the run was repeated although it had succeeded
     upstreams jsonb,  -- runs that it waited for, with their outputs; see `store/dependencies`
-    -- Task of the last attempt of a run with changes; NULL: the task of its job. JSON keeps the order of keys.
+    -- Task of the last attempt of a run with changes; NULL: the task of its job. JSON keeps the order of keys. With
+    -- `own`: the whole task, if it is large (`store/attempts/large_tasks.py`).
     changed_task json,
     traceback json,  -- of `error`: a text, or the envelope of a codec
     account jsonb,  -- waits and earlier executions, only appended to; see `model/account.py`
@@ -1087,7 +1088,8 @@ CREATE FUNCTION own_run_ended()
 AS $function$
 BEGIN
     IF NEW.own ? 'recordArgs' THEN
-        UPDATE runs SET own = own #- '{task,activity,args}' #- '{task,activity,kwargs}' #- '{task,activity,exact}'
+        UPDATE runs SET own = own #- '{task,activity,args}' #- '{task,activity,kwargs}' #- '{task,activity,exact}',
+                        changed_task = NULL
         WHERE partition_id = NEW.partition_id AND job_id = NEW.job_id AND scheduled_at = NEW.scheduled_at;
     END IF;
     IF NEW.reason = 'cancelled' AND NEW.error IN ('its workflow has ended', 'its workflow gave it up') THEN

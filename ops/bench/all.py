@@ -48,6 +48,10 @@ BENCHES = {
     "backlog": Bench(
         script="backlog", full=_arguments("--rounds 3"), main=_arguments("--rounds 3"), small=_arguments("--count 20")
     ),
+    "values": Bench(
+        script="values", full=_arguments("--rounds 3"), main=_arguments("--rounds 3"), small=_arguments("--scale 0.02")
+    ),
+    "large-values": Bench(script="large_values", small=_arguments("--records 16000 --workflows 2")),
     "shapes": Bench(
         script="shapes",
         full=_arguments("--rounds 3 --large-rounds 3"),

@@ -39,6 +39,16 @@ CHAPTERS = {
         "one node and two workers, and receives the starts in batches. Absurd has two workers, and DBOS executes workflows in eight "
         "threads of the application, all on the same PostgreSQL. CPU is that of all processes, for one workflow.",
     ),
+    "values": (
+        "Values of applications",
+        "The same workflows in tocsin and in DBOS, each with its default settings and one executing process. The time runs "
+        "until the callers have all results.",
+    ),
+    "large-values": (
+        "Large values",
+        "Workflows are started concurrently, each with a list of small records that an activity receives and returns changed. "
+        "Memory is the peak of one process.",
+    ),
     "beats": (
         "Celery beat",
         "The entries of a `beat_schedule`, or the rows of django-celery-beat, are due in the same minute. Only `celery beat` runs, on Redis "
@@ -78,12 +88,13 @@ CHAPTERS = {
 MAIN = (
     "clients",
     "backlog",
+    "values",
     "beats",
     "shapes",
     "spread",
 )  # benchmarks behind docs/operation/performance.md and docs/operation/capacity.md
 # The others examine a component, and write their load to the database or the broker themselves.
-_THROUGH_PUBLIC_INTERFACES = (*MAIN, "neighbours", "apply", "streams")
+_THROUGH_PUBLIC_INTERFACES = (*MAIN, "large-values", "neighbours", "apply", "streams")
 _SHAPES = ("plain", "usual")
 _SYSTEMS = (
     "tocsin",
@@ -209,6 +220,7 @@ def text(results: Results) -> str:
     subjects = {
         "clients": "Workflows and `apply`",
         "backlog": "Backlog of workflows",
+        "values": "Workflows with values",
         "beats": "Celery beat",
         "spread": "Steady loads",
         "shapes": "All other figures",
@@ -281,6 +293,20 @@ def _backlog(results: Results) -> str:
     )
 
 
+def _values(results: Results) -> str:
+    """Return the paragraph and the table on workflows with the values of applications."""
+    seconds = {row["figure"]: number(row["median"]) for row in results["values"]["figures"]}
+    cases = [name.removeprefix("DBOS, ") for name in seconds if name.startswith("DBOS, ")]
+    rows = "".join(
+        f"\n| {case} | {seconds[f'tocsin, {case}']} s | {seconds[f'DBOS, {case}']} s |" for case in cases
+    )
+    return (
+        "\n\nValues take time. tocsin stores arguments and results as JSON, and checks that each value will arrive"
+        " unchanged. DBOS pickles results and stores no arguments of steps, so DBOS is faster with large values.\n\n"
+        f"| | tocsin | DBOS |\n|---|---:|---:|{rows}"
+    )
+
+
 def _answers(results: Results) -> list[tuple[str, str]]:
     """Return the questions of docs/operation/performance.md with their answers."""
     values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
@@ -343,7 +369,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
             "DBOS is a library that runs workflows in the caller's process. With one step and 32 callers, tocsin's best rate is"
             f" {own / peer:.2f} times the best rate of DBOS.{temporal_note}"
             f" Starting a workflow costs tocsin's client {value('workflow start, CPU of the client')} ms of CPU."
-            + (_backlog(results) if "backlog" in results else ""),
+            + (_backlog(results) if "backlog" in results else "")
+            + (_values(results) if "values" in results else ""),
         ),
         (
             "What do ten million jobs cost?",

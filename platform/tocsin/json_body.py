@@ -15,6 +15,7 @@ from typing import Any
 from tocsin.errors import JsonError
 
 DEFAULT_LIMIT = 1_048_576  # bytes, unless TOCSIN_BODY_LIMIT is set
+VALUE_LIMIT = 16 * DEFAULT_LIMIT  # the same for a body with the arguments or the result of a workflow's call
 MAX_DEPTH = 64
 _MAX_DIGITS = 300  # of an integer
 _FORBIDDEN = re.compile("[\x00\ud800-\udfff]")

@@ -6,7 +6,7 @@ import logging
 import resource
 
 from tocsin.config.settings import Settings
-from tocsin.model.tasks.task_kinds import TASK_KINDS, slot_counts
+from tocsin.model.tasks.task_kinds import ACTIVITY, TASK_KINDS, slot_counts
 
 logger = logging.getLogger(__name__)
 FILES_PER_CALL = 2  # its socket, and an idle connection
@@ -21,7 +21,8 @@ def fit_slots(settings: Settings) -> Settings:
     for_slots = sum(
         count * (FILES_PER_OTHER_SLOT if kind else FILES_PER_CALL) for kind, count in slots.items()
     )
-    needed = for_slots + SPARE_FILES
+    async_slots = settings.activity_slots - settings.workflow_slots if ACTIVITY in slots else 0
+    needed = for_slots + async_slots * FILES_PER_CALL + SPARE_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= needed:
         return settings
@@ -30,11 +31,13 @@ def fit_slots(settings: Settings) -> Settings:
     if allowed == needed:
         return settings
     if settings.slots_per_target and settings.worker_slots > settings.slots_per_target:
-        # The default shrinks first, and without a warning.
+        # The defaults shrink first, and without a warning.
         fitting = settings.worker_slots + (allowed - needed) // FILES_PER_CALL
         return fit_slots(
             settings.model_copy(update={"worker_slots": max(fitting, settings.slots_per_target)})
         )
+    if async_slots:
+        return fit_slots(settings.model_copy(update={"workflow_slots": settings.workflow_slots}))
     lowered = {
         TASK_KINDS[kind].slots if kind else "worker_slots": max(
             min(count, _MIN_SLOTS), count * (allowed - SPARE_FILES) // for_slots

@@ -11,7 +11,7 @@ from tocsin.config.settings import Settings
 from tocsin.library_versions import check_library_of
 from tocsin.model.tasks.task_kinds import ACTIVITY, COMMAND, FUNCTION, KUBERNETES, WORKFLOW, slot_counts
 from tocsin_tasks.celery_tasks.runner import BeatProcess, CeleryRunner
-from tocsin_tasks.execution.admission import Admission
+from tocsin_tasks.execution.admission import ActivityAdmission, Admission
 from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.runner import Runner
@@ -74,6 +74,7 @@ def slot_groups(
             else Admission(count, worker.queues_of(kind), has_urgent_kinds=True, max_per_target=per_target)
         )
         for kind, count in slot_counts(settings).items()
+        if kind != ACTIVITY
     }
     if COMMAND in slots:
         from tocsin_tasks.processes.commands import CommandRunner
@@ -99,10 +100,13 @@ def slot_groups(
 
         runners[KUBERNETES] = KubernetesRunner(settings)
     if WORKFLOW in slots:
-        from tocsin_tasks.workflows.activities import ActivityRunner
+        from tocsin_tasks.workflows.activities import ActivityRunner, needs_thread
         from tocsin_tasks.workflows.runner import WorkflowRunner
 
         runners[ACTIVITY] = activities = ActivityRunner(settings)
-        groups[ACTIVITY] = SlotGroup(worker, ACTIVITY, slots.pop(ACTIVITY), {ACTIVITY: activities})
+        admission = ActivityAdmission(
+            settings.activity_slots, settings.workflow_slots, worker.queues_of(ACTIVITY), needs_thread
+        )
+        groups[ACTIVITY] = SlotGroup(worker, ACTIVITY, Attempts(admission), {ACTIVITY: activities})
         runners[WORKFLOW] = WorkflowRunner(groups[ACTIVITY], activities.journals, activities.values)
     return {kind: SlotGroup(worker, kind, attempts, runners) for kind, attempts in slots.items()} | groups

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tocsin.workflows.values import data
+from tocsin.workflows.values import data, decoding
 from tocsin_cli.workflow_arguments import value_of
 
 
@@ -30,11 +30,11 @@ def test_text_stays_as_it_is_typed(word: str) -> None:
     ],
 )  # fmt: skip
 def test_other_types_are_read(annotation: Any, word: str, value: Any) -> None:
-    assert data._read(annotation, value_of(word)) == value
+    assert decoding.decode(annotation, value_of(word)) == value
 
 
 @pytest.mark.parametrize("word", ["10.10", "12345678901234567.89", "0.1234567890123456789012", "1.5", "7"])
 def test_decimal_keeps_its_digits(word: str) -> None:
-    assert str(data._read(Decimal, value_of(word))) == word
-    assert str(data._read(dict[str, Decimal], value_of(f'{{"sum": {word}}}'))["sum"]) == word
-    assert data._read(list[float], value_of(f"[{word}]")) == [float(word)]
+    assert str(decoding.decode(Decimal, value_of(word))) == word
+    assert str(decoding.decode(dict[str, Decimal], value_of(f'{{"sum": {word}}}'))["sum"]) == word
+    assert decoding.decode(list[float], value_of(f"[{word}]")) == [float(word)]

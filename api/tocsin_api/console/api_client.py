@@ -16,7 +16,7 @@ from anyio import create_task_group
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message
 
-from tocsin_api.dispatch import SLASH
+from tocsin_api.dispatch import BRIEF, SLASH
 
 TEAM = "tocsin_team"  # cookie with the team that an operator looks at
 _FORWARDED = ("authorization", "tocsin-team")
@@ -44,11 +44,15 @@ class GetRequest:
 class ApiClient:
     """API client with the credentials of a page request."""
 
-    def __init__(self, api: ASGIApp, request: Request) -> None:
-        self._api = api
+    def __init__(self, api: ASGIApp, request: Request, *, is_brief: bool = True) -> None:
+        self._api, self._is_brief = api, is_brief
         self._request = request
         team = request.cookies.get(TEAM, "")
         self.team = team if team.isascii() and team.isprintable() else ""
+
+    def with_large_values(self) -> ApiClient:
+        """Return a client whose responses have no placeholders for the large values of workflows."""
+        return ApiClient(self._api, self._request, is_brief=False)
 
     async def get(self, path: str, parameters: Parameters = ()) -> Any:
         """Send a GET request and return the response body. Raises RefusedError."""
@@ -146,6 +150,7 @@ class ApiClient:
             "root_path": "",
             "query_string": query.encode(),
             "headers": headers,
+            BRIEF: self._is_brief,
             "tocsin.request_id": self._request.scope.get("tocsin.request_id", "unknown"),
         }
 

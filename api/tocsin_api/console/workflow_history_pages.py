@@ -9,7 +9,7 @@ from typing import Any
 from starlette.responses import Response, StreamingResponse
 
 from tocsin_api.console import workflow_values
-from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused, segment
+from tocsin_api.console.api_client import ApiClient, GetRequest, RefusedError, raise_refused, segment
 from tocsin_api.console.page import Page, Routes
 
 EVENTS = 100  # of a page, and of a part of the download
@@ -25,13 +25,13 @@ async def _describe(page: Page) -> tuple[Any, Any]:
     return responses["principal"], responses["workflow"]
 
 
-async def _events(page: Page, workflow: Any, after: int, limit: int) -> list[dict[str, Any]]:
-    body = await page.api.get(f"/workflows/{workflow['runId']}/history", [("after", after), ("limit", limit)])
+async def _events(api: ApiClient, workflow: Any, after: int, limit: int) -> list[dict[str, Any]]:
+    body = await api.get(f"/workflows/{workflow['runId']}/history", [("after", after), ("limit", limit)])
     return list(body["items"])
 
 
 async def _event(page: Page, workflow: Any, number: int) -> dict[str, Any] | None:
-    events = await _events(page, workflow, number - 1, 1) if number else []
+    events = await _events(page.api.with_large_values(), workflow, number - 1, 1) if number else []
     return events[0] if events and events[0]["number"] == number else None
 
 
@@ -44,12 +44,12 @@ async def history(page: Page) -> Response:
     """Render a page of events: the newest first, or with `after` the oldest first."""
     principal, workflow = await _describe(page)
     if is_ascending := "after" in dict(page.query):
-        events = await _events(page, workflow, _number(page, "after"), EVENTS)
+        events = await _events(page.api, workflow, _number(page, "after"), EVENTS)
         has_more = bool(events) and events[-1]["number"] < workflow["events"]
     else:
         before = _number(page, "before", workflow["events"] + 1)
         after = max(before - 1 - EVENTS, 0)
-        ascending = await _events(page, workflow, after, EVENTS)
+        ascending = await _events(page.api, workflow, after, EVENTS)
         events = [event for event in reversed(ascending) if event["number"] < before]
         has_more = bool(events) and 1 < events[-1]["number"] <= after + 1  # earlier chapters may be removed
     return await page.show(
@@ -64,7 +64,7 @@ async def download(page: Page) -> Response:
 
     async def lines() -> AsyncIterator[str]:
         after = 0
-        while events := await _events(page, workflow, after, EVENTS):
+        while events := await _events(page.api.with_large_values(), workflow, after, EVENTS):
             yield "".join(f"{json.dumps(event, ensure_ascii=False)}\n" for event in events)
             after = events[-1]["number"]
 

@@ -172,7 +172,7 @@ async def new(page: Page) -> Response:
     """Render the form that starts a workflow; with `like`, filled with the call of that one."""
     form = {}
     if like := page.request.query_params.get("like"):
-        workflow = await page.api.get(f"/workflows/{segment(like)}/description")
+        workflow = await page.api.with_large_values().get(f"/workflows/{segment(like)}/description")
         context = {name: text for name, text in workflow["context"].items() if name not in _TRACE}
         form = {
             "workflow": workflow["workflow"],

@@ -10,11 +10,13 @@ from typing import Any
 from tocsin.json_losses import losses_in
 from tocsin.workflows.codec import SEALED
 from tocsin.workflows.values.data import display_json
+from tocsin.workflows.values.exact_json import OMITTED
 from tocsin_api.console.api_client import RefusedError
 
 MAX_CHARS = 10_000
 MAX_PASSAGES, MAX_PASSAGE_CHARS = 30, 4000
 ENCRYPTED = "(encrypted)"
+LARGE = "(too large for this page)"
 
 
 def value_text(value: Any, indent: int | None = 2) -> str:
@@ -24,6 +26,8 @@ def value_text(value: Any, indent: int | None = 2) -> str:
 
 def whole_text(value: Any, indent: int | None = 2) -> str:
     """Return a value as JSON."""
+    if value == {OMITTED: True}:
+        return LARGE
     return ENCRYPTED if isinstance(value, dict) and value.keys() == {SEALED} else display_json(value, indent)
 
 
@@ -34,7 +38,7 @@ def result_text(output: Mapping[str, Any] | None) -> str | None:
     try:
         return value_text(json.loads(output["text"]))
     except ValueError:  # it was truncated
-        return _shortened(output["text"])
+        return ENCRYPTED if output["text"].startswith(f'{{"{SEALED}"') else _shortened(output["text"])
 
 
 def arguments_text(call: Mapping[str, Any], indent: int | None = None) -> str:

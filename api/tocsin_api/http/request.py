@@ -44,6 +44,7 @@ REPLAYED = "idempotency-replayed"  # header of a stored response
 _TAG = re.compile(r'(W/)?"([\x21\x23-\x7e]*)"')
 _TAGS = re.compile(r'\s*(?:W/)?"[\x21\x23-\x7e]*"\s*(?:,\s*(?:W/)?"[\x21\x23-\x7e]*"\s*)*')
 KEY_PROBLEMS = ("key_in_flight", "key_reused", "bad_header")  # of requests with an Idempotency-Key
+_VALUES = ("args", "kwargs", "signal", "update")
 PATCH = "merge-patch"  # a body that is validated after merging
 
 
@@ -86,6 +87,8 @@ class Call:
     url_path: str  # without /v1
     version_path: str = ""  # `/v1` if the request has it
     url_query: tuple[tuple[str, str], ...] = ()
+    is_large: bool = False  # the body exceeds `body_limit`, so the audit log gets none of its values
+    is_brief: bool = False  # of an overview in the console, which needs no large values
     position: str = ""  # position from which a stream continues; empty at its start
     results: dict[Hashable, Any] = field(default_factory=dict)  # see `once`
 
@@ -110,7 +113,10 @@ class Call:
             target=target or self.url_path + name,
             request_id=self.request_id,
             reason=body.get("reason"),
-            change=self.raw_body or None,
+            change=(
+                {key: body[key] for key in body if key not in _VALUES} if self.is_large else self.raw_body
+            )
+            or None,
         )
 
     def record_change(self) -> None:
@@ -208,7 +214,7 @@ class Call:
 
     def read_run(self, conn: Connection, key: RunKey) -> reading.Run:
         """Return a run of the caller's team. Raises NotFoundError and GoneError."""
-        return reading.get(conn, key, self.namespace, self.retention)
+        return reading.get(conn, key, self.namespace, self.retention, is_brief=self.is_brief)
 
     def transaction(self, partition: int, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of the partition's shard."""
@@ -333,6 +339,7 @@ class Operation:
     idempotent: bool = False  # accepts Idempotency-Key
     conditional: bool = False  # accepts If-Match
     token: bool = False  # requires Tocsin-Callback-Token
+    has_values: bool = False  # its body has the limit of values; see `body_limits`
     streams: bool = False  # the handler is called repeatedly until the response is final
     waits: bool = False  # with `waitSec` the handler is called repeatedly until the response is final
     needs: Scope | None = None  # default: READ for GET, WRITE for other methods

@@ -16,11 +16,12 @@ from tocsin.model.duration import Document, Flag, Whole
 from tocsin.security.callback_token import read_callback_token
 from tocsin.security.masking import Mask
 from tocsin.store.attempts import callbacks
+from tocsin.store.jobs import idempotency
 from tocsin.store.runs.output import HeadTail, Output, oversize_error, result_limit
 from tocsin.store.secrets import sent
 from tocsin.store.secrets.reading import read
 from tocsin.store.secrets.uses import uses_of
-from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation
+from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation, idempotency_key
 from tocsin_api.http.responses import ApiError, ApiResponse
 
 TOKEN_HEADER = "Tocsin-Callback-Token"
@@ -104,6 +105,20 @@ def progress(call: Call) -> ApiResponse:
     return call.transaction(key.partition, work)
 
 
+def check_token(call: Call) -> None:
+    """Raise ApiError `bad_token` unless the token is valid or the request is a repetition; needs no body."""
+    key, token = call.run, read_callback_token(call.headers.get(TOKEN_HEADER))
+    request_key = idempotency_key(call, "POST", b"").key
+
+    def is_valid(conn: Connection) -> bool:
+        if token is not None and callbacks.has_token(conn, key, token):
+            return True
+        return request_key is not None and idempotency.has_response(conn, key.partition, request_key)
+
+    if not call.transaction(key.partition, is_valid):
+        raise _bad_token()
+
+
 def _bad_token() -> ApiError:
     return ApiError("bad_token", f"{TOKEN_HEADER} is not valid for the current attempt of this run")
 
@@ -177,7 +192,7 @@ OPERATIONS = (
     Operation(
         "completeRun", "POST", "/runs/{run_id}/complete", complete,
         "Report the outcome of a run, with its callback token", tag="runs", status=204, request=CompletionBody,
-        problems=("bad_token", "not_found", *KEY_PROBLEMS), idempotent=True, token=True,
+        problems=("bad_token", "not_found", *KEY_PROBLEMS), idempotent=True, token=True, has_values=True,
     ),
     Operation(
         "reportProgress", "POST", "/runs/{run_id}/progress", progress,

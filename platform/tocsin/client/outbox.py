@@ -169,7 +169,7 @@ def _job_of(body: Mapping[str, Any]) -> JobDocument:
     from tocsin.workflows.requests.start_request import StartBody, job_of
 
     encoded = wire.encode(body)
-    if len(encoded) > (limit := int(read_variable("TOCSIN_BODY_LIMIT") or json_body.DEFAULT_LIMIT)):
+    if len(encoded) > (limit := int(read_variable("TOCSIN_BODY_LIMIT") or json_body.VALUE_LIMIT)):
         raise ValueError(
             f"the start of {body['id']} has {len(encoded)} bytes, and the limit is {limit}: pass the ID of the data "
             "instead, or raise TOCSIN_BODY_LIMIT for the API and for this process"

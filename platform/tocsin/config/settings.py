@@ -56,6 +56,7 @@ OTHER_VARIABLES = (
 _SERVICE_VARIABLE = re.compile(r"TOCSIN_(\w+_)?(SERVICE_(HOST|PORT\w*)=|PORT_[0-9]+_|PORT=\w+://).*")
 _ALL_TEAMS = ":all-teams"
 SLOTS_PER_TARGET = 500
+ACTIVITY_SLOTS = 1000
 log = logging.getLogger(__name__)
 
 
@@ -81,7 +82,8 @@ class WorkflowSettings(BaseSettings):
         100,
         ge=1,
         le=10_000,
-        description="Concurrent activities, and concurrent workflow tasks, of one worker process.",
+        description="Concurrent activities, and concurrent workflow tasks, of one worker process. "
+        f"Unless you set this variable, async activities have {ACTIVITY_SLOTS:,} slots.",
     )
 
     @property
@@ -550,7 +552,10 @@ class Settings(
         description="Bytes of a run's output that are kept, half from the beginning and half from the end.",
     )
     body_limit: int = Field(
-        json_body.DEFAULT_LIMIT, ge=1024, description="Maximum size of an API request body in bytes."
+        json_body.DEFAULT_LIMIT,
+        ge=1024,
+        description="Maximum size of an API request body in bytes. Unless you set this variable, "
+        "the start of a workflow, a message to a workflow and a callback can have 16 MiB.",
     )
 
     http_allow: str = Field(
@@ -688,6 +693,16 @@ class Settings(
         A copy with another number of slots keeps a value that was read before.
         """
         return 0 if "worker_slots" in self.model_fields_set else SLOTS_PER_TARGET
+
+    @property
+    def value_body_limit(self) -> int:
+        """Return the limit of a request body that carries values."""
+        return self.body_limit if "body_limit" in self.model_fields_set else json_body.VALUE_LIMIT
+
+    @property
+    def activity_slots(self) -> int:
+        """Return the slots of all activities, of which `workflow_slots` are for those that need a thread."""
+        return self.workflow_slots if "workflow_slots" in self.model_fields_set else ACTIVITY_SLOTS
 
     @property
     def zookeeper(self) -> ZooKeeperAddress | None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import cache
 from math import inf
@@ -31,6 +31,7 @@ class Slot:
 
     queue: str
     target: str
+    has_thread: bool = False  # see ActivityAdmission
 
 
 @cache
@@ -173,3 +174,36 @@ class Admission:
     def _count_target(self, target: str, change: int) -> None:
         if target and (held := self._held.pop(target, 0) + change):
             self._held[target] = held
+
+
+class ActivityAdmission(Admission):
+    """Slots of activities. An activity that needs a thread must also be admitted to the fewer `threads`."""
+
+    def __init__(
+        self, slots: int, threads: int, queues: Collection[str], needs_thread: Callable[[str], bool]
+    ) -> None:
+        super().__init__(slots, queues)
+        self._threads, self._needs_thread = Admission(threads, queues), needs_thread
+
+    def has_room(self, line: Line) -> bool:
+        if line.target and self._needs_thread(line.target) and not self._threads.has_room(line):
+            return False
+        return super().has_room(line)
+
+    def fits(self, count: int, queues: Collection[str]) -> bool:
+        return super().fits(count, queues) and self._threads.fits(count, queues)
+
+    def set_target(self, slot: Slot, target: str) -> None:
+        self._count_thread(slot, -1)
+        super().set_target(slot, target)
+        self._count_thread(slot, 1)
+
+    def _count(self, slot: Slot, change: int) -> None:
+        super()._count(slot, change)
+        self._count_thread(slot, change)
+
+    def _count_thread(self, slot: Slot, change: int) -> None:
+        if change > 0:
+            slot.has_thread = bool(slot.target) and self._needs_thread(slot.target)
+        if slot.has_thread:
+            self._threads._count(slot, change)

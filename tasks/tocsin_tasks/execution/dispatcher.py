@@ -70,10 +70,10 @@ class Dispatcher:
     async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
         """Execute the attempt and set its result; None when its lease is lost.
 
-        `store` stores the start of a poison run; local activities have no run.
+        `store` stores the start of a poison run, and reads large arguments; local activities have no run.
         """
         if store is None or not attempt.claimed.is_poison:
-            await self._execute(attempt)
+            await self._execute(attempt, store)
         elif not await self._execute_isolated(attempt, store):
             reason = "the run has lost two workers and waits to be executed alone"
             # A random time, so that the runs spread out.
@@ -87,10 +87,10 @@ class Dispatcher:
         async with self._poison_run:
             started = await _start_poison_run(attempt, store)
             if started:
-                await self._execute(attempt)
+                await self._execute(attempt, store)
             return started
 
-    async def _execute(self, attempt: Attempt) -> None:
+    async def _execute(self, attempt: Attempt, store: RunStore | None) -> None:
         attempt.begun = True
         if attempt.claimed.is_missed and not attempt.claimed.cancel_requested:
             logger.warning(
@@ -117,7 +117,7 @@ class Dispatcher:
             elif attempt.claimed.hold and kind != WORKFLOW and not _has_begun(attempt.claimed, runner):
                 outcome = held(attempt.claimed)  # the runner of workflows knows whether a child has begun
             else:
-                outcome = await self._run(runner, attempt)
+                outcome = await self._run(runner, attempt, store)
         result = _result(attempt, outcome)
         if result is not None and result.ending in _CONTINUED_BY_TARGET:
             result = replace(
@@ -125,9 +125,15 @@ class Dispatcher:
             )
         attempt.result = result
 
-    async def _run(self, runner: Runner, attempt: Attempt) -> Outcome | None:
+    async def _run(self, runner: Runner, attempt: Attempt, store: RunStore | None) -> Outcome | None:
         """Run the attempt; return None when it was stopped."""
         try:
+            # A workflow needs its arguments only in its first task.
+            if store and attempt.claimed.is_outline and not attempt.claimed.lease.is_workflow:
+                try:
+                    attempt.claimed = await store.with_whole_task(attempt.claimed)
+                except ShardUnavailableError as error:
+                    return passed_on(attempt.claimed, f"its arguments cannot be read: {error}")
             attempt.secrets = await self._secrets.of(attempt.claimed, attempt.call_deadline)
             attempt.called_at, attempt.has_effects = clock.monotonic(), not runner.resumable
             outcome = await runner.run(attempt)

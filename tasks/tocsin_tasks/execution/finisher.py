@@ -9,7 +9,7 @@ DEFER_SECONDS, so that a burst spends its CPU on starts.
 
 The result of a partition that has moved is stored in its new shard (`run_store`).
 
-Limit: one statement stores at most FINISH_BYTES of output.
+Limit: one statement stores at most FINISH_BYTES of output and events, in addition to those of its last result.
 """
 
 from __future__ import annotations
@@ -135,8 +135,9 @@ class Finisher:
                 waiting.append(attempt)
                 continue
             batch.append(attempt)
-            output = attempt.result.output if attempt.result else None
-            size += len(output.content) if output else 0
+            if (result := attempt.result) is not None:
+                size += len(result.output.content) if result.output else 0
+                size += result.workflow_task.size if result.workflow_task else 0
         self._ended.extendleft(reversed(waiting))
         return batch
 

@@ -20,7 +20,7 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import leases, overflow
+from tocsin.store.attempts import large_tasks, leases, overflow
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.overflow import Line, Message
 from tocsin.store.attempts.records import Claimed, Lease, Result
@@ -43,7 +43,14 @@ class RunStore:
     def __init__(self, shard: Shard, shards: ShardMap) -> None:
         self.shard, self._shards = shard, shards
         self._connection = ShardConnection(shard.dsn, shard.name)
+        self._large = ShardConnection(shard.dsn, shard.name)  # claims must not wait for it
         self._read_at = float("-inf")
+
+    async def with_whole_task(self, claimed: Claimed) -> Claimed:
+        """Return a claim with the task in place of its outline."""
+        return await self._large.run(
+            lambda conn: large_tasks.with_whole_task(conn, claimed), large_tasks.EXTRA_SECONDS
+        )
 
     async def claim(
         self,
@@ -171,6 +178,7 @@ class RunStore:
     async def close(self) -> None:
         """Close the connection."""
         await self._connection.close()
+        await self._large.close()
 
 
 async def _moved(conn: Connection, requested: Sequence[Lease], written: Iterable[RunKey]) -> set[int]:

@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import inspect
-import json
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
@@ -51,10 +50,11 @@ from tocsin.workflows.errors import (
     log_activity_failure,
     traceback_of,
 )
+from tocsin.workflows.history.events import json_size
 from tocsin.workflows.history.rules import chapter_rules, rules_of_activity
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
-from tocsin.workflows.values.plain_json import json_size
+from tocsin.workflows.values.json_text import output_json
 from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
@@ -166,7 +166,7 @@ class ActivityRunner(Runner):
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self.values = codec.load(settings.workflow_codec, strict=True)
         self._limit, self._shards = result_limit(settings.output_limit), settings.shards
-        self._threads = ActivityThreads(settings.workflow_slots)
+        self._threads = ActivityThreads(settings.activity_slots)
         self._thread = SideThread("activities", self._threads)
 
     def _journal_of(self, key: RunKey) -> Journal:
@@ -325,9 +325,9 @@ class ActivityRunner(Runner):
 
     def _output(self, value: Any) -> Output | None:
         """Return a value in its stored form; None if it is too long before the codec."""
-        if json_size(value) > self._limit:
+        if len(content := output_json(value)) > self._limit:
             return None
-        content = json.dumps(self.values.seal(value) if self.values.has_codec else value).encode()
+        content = output_json(self.values.seal(value)) if self.values.has_codec else content
         return Output(content=content, content_type="application/json", size=len(content), truncated=False)
 
     async def close(self) -> None:
@@ -367,6 +367,12 @@ async def _outcome(work: asyncio.Future[Outcome], stream: StreamWriter) -> Outco
         return failed(Reason.RAISED, f"its items could not be stored: {describe(error)}")
     exception = work.exception()
     return failed(Reason.RAISED, describe(exception)) if exception else work.result()
+
+
+def needs_thread(name: str) -> bool:
+    """Return whether an activity may occupy a thread. With Django, an async one has a thread and a connection."""
+    activity = definitions.activities.get(name)
+    return activity is None or not inspect.iscoroutinefunction(activity.function) or uses_django()
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

@@ -14,13 +14,13 @@ from tocsin.model.status import RunStatus
 from tocsin.runtime import crash_points
 from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.workflows.lost_requests import COMPLETE_KEY
-from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, WorkflowTask
+from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryPage, HistoryRequest, WorkflowTask
 from tocsin.workflows.codec import Values
 from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.engine.next_attempt import TOO_LATE
 from tocsin.workflows.errors import OutsideError
 from tocsin.workflows.history.event_data import EventData
-from tocsin.workflows.history.events import MAX_EVENTS, MESSAGES, Event, Kind
+from tocsin.workflows.history.events import MAX_EVENTS, MESSAGES, Event, Kind, json_size
 from tocsin_tasks.execution.slot_group import SlotGroup
 from tocsin_tasks.workflows import queries
 from tocsin_tasks.workflows.child_runs import sealed
@@ -169,7 +169,11 @@ class Advancer:
         if runs:
             lease = timedelta(seconds=self._group.settings.run_lease)
             last = replace(
-                last, child_runs=(*last.child_runs, *runs), owner=self._group.worker.worker_id, lease=lease
+                last,
+                child_runs=(*last.child_runs, *runs),
+                owner=self._group.worker.worker_id,
+                lease=lease,
+                size=last.size + sum(json_size(run.definition) for run in runs),
             )
         page = await self._store(last)
         self._draft = Draft(self._workflow.events, self._draft.previous_wake_at)
@@ -197,7 +201,7 @@ class Advancer:
         if status is not RunStatus.RUNNING:
             raise LeaseLostError("the lease of the workflow was lost")
         await self._reader.progressed()
-        return page
+        return await self._reader.completed(page, HistoryRequest(key=claimed.lease.key, after=-1))
 
 
 def _sealed(workflow_task: WorkflowTask, values: Values) -> WorkflowTask:

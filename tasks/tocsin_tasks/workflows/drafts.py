@@ -14,14 +14,21 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Any
 
-from tocsin.store.shards.arrays import to_text
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.engine.execution import Execution
-from tocsin.workflows.history.events import ENDINGS, ENDS_OF_REQUESTS, INPUTS, REQUESTS, Event, Kind, gives_up
+from tocsin.workflows.history.events import (
+    ENDINGS,
+    ENDS_OF_REQUESTS,
+    INPUTS,
+    REQUESTS,
+    Event,
+    Kind,
+    gives_up,
+    json_size,
+)
 
 MAX_PART_EVENTS = 500
 MAX_PART_BYTES = 4 * 1024 * 1024
-_UNMEASURED_EVENTS = 8  # most drafts are this short
 _ROWS_OF_A_CHILD = 100
 
 
@@ -49,7 +56,11 @@ class Draft:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
         events = _with_late_signals(self.events, self.unread) if self.unread else self.events
         is_over, mailbox = workflow.is_over, workflow.mailbox
-        bounds = self._bounds(events, may_be_undone=is_over and bool(mailbox.signals or mailbox.updates))
+        run_sizes = {run.seq: json_size(run.definition) for run in self.child_runs}
+        sizes = [event.size + (run_sizes.get(event.seq, 0) if run_sizes else 0) for event in events]
+        bounds = self._bounds(
+            events, sizes, may_be_undone=is_over and bool(mailbox.signals or mailbox.updates)
+        )
         runs = self._runs_by_part(bounds, is_over) if len(bounds) > 2 else [self.child_runs]
         continued = any(event.kind is Kind.CONTINUED for event in events)
         parts, emitted = [], self.emitted
@@ -69,6 +80,7 @@ class Draft:
                     history=self.history + start,
                     events=tuple(part),
                     child_runs=tuple(child_runs),
+                    size=sum(sizes[start:end]),
                     emitted=tuple(items),
                     consumed=() if start else tuple(self.consumed),
                     unread=tuple(self.unread) if is_last else (),
@@ -80,12 +92,12 @@ class Draft:
             )
         return parts
 
-    def _bounds(self, events: Sequence[Event], *, may_be_undone: bool) -> list[int]:
+    def _bounds(self, events: Sequence[Event], sizes: Sequence[int], *, may_be_undone: bool) -> list[int]:
         """Return the positions at which the parts begin, and the end.
 
         The script of a repair is not divided, nor is a last step that a message may undo.
         """
-        if len(events) <= _UNMEASURED_EVENTS:
+        if len(events) <= MAX_PART_EVENTS and sum(sizes) < MAX_PART_BYTES:
             return [0, len(events)]
         earliest = 0
         if any(event.kind is Kind.REPAIR for event in self.consumed):
@@ -93,11 +105,11 @@ class Draft:
         inputs = (n for n, event in enumerate(events) if event.kind in INPUTS)
         latest = max(inputs, default=0) if may_be_undone else len(events)
         bounds, size = [0], 0
-        for n, event in enumerate(events):
+        for n, event_size in enumerate(sizes):
             if earliest < n <= latest and (n - bounds[-1] >= MAX_PART_EVENTS or size >= MAX_PART_BYTES):
                 bounds.append(n)
                 size = 0
-            size += len(to_text(event.with_arguments().data))
+            size += event_size
         return [*bounds, len(events)]
 
     def _runs_by_part(self, bounds: Sequence[int], has_ended: bool) -> list[list[ChildRun]]:

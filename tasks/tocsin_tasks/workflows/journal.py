@@ -11,14 +11,15 @@ from uuid import UUID
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import LIVE, RunStatus
-from tocsin.store.attempts import leases
+from tocsin.store.attempts import large_tasks, leases
 from tocsin.store.attempts import results as attempt_results
-from tocsin.store.attempts.records import Lease, Result
+from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.shards import Shard, partition_locations
 from tocsin.store.shards.async_connections import GENERIC_PLANS, Connection
 from tocsin.store.shards.shard_connection import Batches, ShardConnection
 from tocsin.store.workflows import pins, streams, workflow_tasks
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
+from tocsin.workflows.values.json_text import LARGE_BYTES
 
 _KEY = attrgetter("key")
 
@@ -30,6 +31,9 @@ class Journal:
         self._reads = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
         self._writes = ShardConnection(shard.dsn, shard.name, settings=GENERIC_PLANS)
         self._others = ShardConnection(shard.dsn, shard.name)  # for infrequent statements
+        self._large = ShardConnection(
+            shard.dsn, shard.name, settings=GENERIC_PLANS
+        )  # would delay the batches
         self._read_batches: Batches[HistoryRequest, HistoryPage] = Batches(self._read, key_of=_KEY)
         self._write_batches: Batches[Result, tuple[RunStatus | None, HistoryPage]] = Batches(
             self._write, key_of=attrgetter("lease.key")
@@ -44,8 +48,20 @@ class Journal:
         """Return history and inbox. Raises ShardUnavailableError, also while the workflow is being moved."""
         return await self._read_batches.do(request)
 
+    async def read_large(self, request: HistoryRequest) -> HistoryPage:
+        """Return a page that was incomplete."""
+        return (await self._read([request], is_shared=False))[0]
+
+    async def with_whole_task(self, claimed: Claimed) -> Claimed:
+        """Return a claim with the task in place of its outline. Raises ShardUnavailableError."""
+        return await self._large.run(
+            lambda conn: large_tasks.with_whole_task(conn, claimed), large_tasks.EXTRA_SECONDS
+        )
+
     async def write(self, result: Result) -> tuple[RunStatus | None, HistoryPage]:
         """Store decisions and keep the lease; return the run's status, None if the lease is lost, and its inbox."""
+        if result.workflow_task and result.workflow_task.size > LARGE_BYTES:
+            return (await self._write([result], is_shared=False))[0]
         return await self._write_batches.do(result)
 
     async def store_details(self, lease: Lease, details: Any) -> None:
@@ -89,12 +105,14 @@ class Journal:
 
     async def close(self) -> None:
         """Close the connections."""
-        for connection in (self._reads, self._writes, self._others):
+        for connection in (self._reads, self._writes, self._others, self._large):
             await connection.close()
 
-    async def _read(self, requests: Sequence[HistoryRequest]) -> Sequence[HistoryPage]:
+    async def _read(
+        self, requests: Sequence[HistoryRequest], is_shared: bool = True
+    ) -> Sequence[HistoryPage]:
         async def work(conn: Connection) -> list[HistoryPage]:
-            pages = await workflow_tasks.read(conn, requests)
+            pages = await workflow_tasks.read(conn, requests, is_shared=is_shared)
             empty = (
                 request.key.partition
                 for request, page in zip(requests, pages, strict=True)
@@ -104,9 +122,13 @@ class Journal:
                 raise ShardUnavailableError(f"partitions {sorted(away)} are being moved")
             return pages
 
+        if not is_shared:
+            return await self._large.run(work, large_tasks.EXTRA_SECONDS)
         return await self._reads.run(work, max(request.extra_seconds for request in requests))
 
-    async def _write(self, results: Sequence[Result]) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
+    async def _write(
+        self, results: Sequence[Result], is_shared: bool = True
+    ) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
         async def work(conn: Connection) -> list[tuple[RunStatus | None, HistoryPage]]:
             plain, remaining = list[Result](), list[Result]()
             for result in results:
@@ -120,14 +142,18 @@ class Journal:
             keys = [key for key in statuses if has_new_items.get(key, True)]
             requests = [HistoryRequest(key=key, after=-1) for key in keys]
             inboxes = dict(
-                zip(keys, await workflow_tasks.read(conn, requests) if requests else [], strict=True)
+                zip(
+                    keys,
+                    await workflow_tasks.read(conn, requests, is_shared=True) if requests else [],
+                    strict=True,
+                )
             )
             return [
                 (statuses.get(result.lease.key), inboxes.get(result.lease.key) or HistoryPage())
                 for result in results
             ]
 
-        return await self._writes.run(
+        return await (self._writes if is_shared else self._large).run(
             work, workflow_tasks.extra_seconds(result.workflow_task for result in results)
         )
 

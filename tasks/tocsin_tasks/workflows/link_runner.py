@@ -36,9 +36,9 @@ _RELEASE_DELAY = timedelta(seconds=0.2)  # in which another link has usually fre
 
 async def run(reader: Reader, shards: ShardMap) -> Outcome:
     """Bring a link up to date with its workflow, and end it with the workflow's outcome."""
-    page = await reader.journal.read(HistoryRequest(key=reader.attempt.key, after=-1))
+    page = await reader.page(HistoryRequest(key=reader.attempt.key, after=-1))
     items = [*page.inbox, *page.queries]
-    return await asyncio.to_thread(_follow, shards, reader.attempt.claimed, items)
+    return await asyncio.to_thread(_follow, shards, await reader.whole_claim(), items)
 
 
 def _follow(shards: ShardMap, claimed: Claimed, items: list[Event]) -> Outcome:

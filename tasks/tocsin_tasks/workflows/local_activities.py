@@ -14,7 +14,6 @@ because the interrupted execution counts as the first.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from math import inf
@@ -33,6 +32,7 @@ from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
 from tocsin.workflows.engine.decisions import Decisions
 from tocsin.workflows.history.events import Event, Kind, gives_up
+from tocsin.workflows.values.json_text import decode_json
 from tocsin_tasks.execution.admission import Slot
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
@@ -155,7 +155,11 @@ class LocalActivities:
 
         An activity becomes a run if it failed, or if none has ended within LOCAL_SECONDS.
         """
-        await wait_for_any([running.work for running in self._running.values()], LOCAL_SECONDS)
+        works = [running.work for running in self._running.values()]
+        await wait_for_any(works, QUICK_SECONDS)
+        if not any(work.done() for work in works):
+            async with self._workflow.without_slot():  # the activities have slots of their own
+                await wait_for_any(works, LOCAL_SECONDS - QUICK_SECONDS)
         finished = [running for running in self._running.values() if running.work.done()]
         ended, runs = [], []
         for running in finished or self._running.values():
@@ -240,5 +244,5 @@ def _with_details(running: _RunningActivity) -> ChildRun:
 
 def _end(running: _RunningActivity) -> Event:
     output = running.attempt.result.output if running.attempt.result else None
-    result = json.loads(output.content.decode()) if output else None
+    result = decode_json(output.content) if output else None
     return Event(kind=Kind.ACTIVITY_ENDED, at=clock.now(), data={"seq": running.child.seq, "result": result})

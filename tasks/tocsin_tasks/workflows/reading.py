@@ -7,34 +7,42 @@ codec makes the other messages readable. A cancellation waits for no message.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from typing import TypeVar
 
 from tocsin import clock
 from tocsin.ids import RunKey
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
 from tocsin.workflows.codec import Values
 from tocsin.workflows.engine import repair
 from tocsin.workflows.errors import CodecError
 from tocsin.workflows.history.event_data import from_json
-from tocsin.workflows.history.events import MESSAGES, Event, Kind, without
+from tocsin.workflows.history.events import MESSAGES, Event, Kind, json_size, without
 from tocsin.workflows.history.rules import rules_of_chapter
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.workflows.journal import Journal
+from tocsin_tasks.workflows.value_budget import ValueBudget
+from tocsin_tasks.workflows.waiting import wait_for_any
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
 
+T = TypeVar("T")
 UNREADABLE_WAIT = timedelta(seconds=10)
 # Time that a workflow task still has after each part of work that grows with the history.
 PROGRESS_SECONDS = 120.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Reader:
     """Reader for one workflow task."""
 
     attempt: Attempt
     journal: Journal
     code: WorkflowCode
+    budget: ValueBudget
 
     async def read(self, key: RunKey, after: int = 0) -> HistoryPage:
         """Return the inbox, and the events from number `after` on or the last chapter.
@@ -45,18 +53,57 @@ class Reader:
         extra_seconds = min(self.attempt.claimed.passed_on_seconds, PROGRESS_SECONDS)
         # Held slots would keep the batches of claims and reads small.
         async with self.attempt.without_slot():
-            page = await self.journal.read(HistoryRequest(key=key, after=after, extra_seconds=extra_seconds))
+            page = await self.page(HistoryRequest(key=key, after=after, extra_seconds=extra_seconds))
         await self.code.with_codec(open_page, page, self.code.values)
         if page.unreadable:
             raise CodecError(page.unreadable)
         while page.has_more:
             await self.progressed()
             last = page.first + len(page.history) - 1
-            next_page = await self.journal.read(HistoryRequest(key=key, after=last + 1, with_inbox=False))
+            next_page = await self.page(HistoryRequest(key=key, after=last + 1, with_inbox=False))
             await self.code.with_codec(open_page, next_page, self.code.values)
             page.history += next_page.history
             page.has_more = next_page.has_more
         return page
+
+    async def page(self, request: HistoryRequest) -> HistoryPage:
+        """Return one page with encoded values."""
+        return await self.completed(await self.journal.read(request), request)
+
+    async def completed(self, page: HistoryPage, request: HistoryRequest) -> HistoryPage:
+        """Return the page of a request with its large values."""
+        if not page.is_incomplete:
+            return page
+        return await self._load(
+            lambda: self.journal.read_large(request),
+            lambda whole: sum(event.size for event in (*whole.history, *whole.inbox, *whole.queries)),
+        )
+
+    async def whole_claim(self) -> Claimed:
+        """Return the claim with the arguments of the workflow's start."""
+        if not (claimed := self.attempt.claimed).is_outline:
+            return claimed
+        return await self._load(
+            lambda: self.journal.with_whole_task(claimed), lambda whole: json_size(whole.task)
+        )
+
+    async def _load(self, read: Callable[[], Awaitable[T]], size_of: Callable[[T], int]) -> T:
+        """Read large values when the budget has room. The wait takes neither a slot nor the task's time."""
+
+        async def read_in_turn() -> T:
+            async with self.budget.turn(self):
+                self.budget.add(self, size_of(values := await read()))
+                return values
+
+        loading = asyncio.create_task(read_in_turn())
+        try:
+            async with self.attempt.without_slot():
+                while not loading.done():
+                    await wait_for_any([loading], PROGRESS_SECONDS / 4)
+                    await self.progressed()
+        finally:
+            loading.cancel()
+        return loading.result()
 
     async def with_late_messages(self, inputs: list[Event]) -> list[Event]:
         """After an undone end, make senders wait, and add the messages that have arrived since the inputs were read.

@@ -103,7 +103,8 @@ class Restorer:
     async def _start(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         if self._claimed.hold is not None and page.hold is None:
             raise PostponedError(held(self._claimed))
-        started = await self._code.with_codec(self._code.values.opened, _first_event(self._claimed))
+        stored = _first_event(await self._reader.whole_claim())
+        started = await self._code.with_codec(self._code.values.opened, stored)
         # A workflow with a misspelled name can be cancelled too.
         is_cancelled = any(event.kind is Kind.CANCEL for event in page.inbox)
         workflow = self._new(0, started, needs_code=not is_cancelled or "begun" in started.data)

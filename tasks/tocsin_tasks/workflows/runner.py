@@ -49,6 +49,7 @@ from tocsin_tasks.workflows.queries import answer_ended
 from tocsin_tasks.workflows.reading import Reader
 from tocsin_tasks.workflows.restoring import PostponedError, Restorer
 from tocsin_tasks.workflows.side_thread import BlockedError
+from tocsin_tasks.workflows.value_budget import ValueBudget
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
 
 logger = logging.getLogger(__name__)
@@ -68,6 +69,7 @@ class WorkflowRunner(Runner):
         self._code = WorkflowCode(values)
         self._releases = ReleaseDirectory(activities.settings)
         self._cache = WorkflowCache(self._code, self._journal_of)
+        self._budget = ValueBudget()
         self._warned: WeakSet[Execution] = WeakSet()  # of their long histories
 
     def _journal_of(self, key: RunKey) -> Journal:
@@ -81,7 +83,7 @@ class WorkflowRunner(Runner):
     async def run(self, attempt: Attempt) -> Outcome:
         """Continue the workflow until it waits for an event from outside this worker, or ends."""
         attempt.ends_by_itself = True  # a drain that interrupted it would repeat its local activities
-        reader = Reader(attempt, self._journal_of(attempt.key), self._code)
+        reader = Reader(attempt, self._journal_of(attempt.key), self._code, self._budget)
         crash_points.point("step-begun")
         try:
             return await self._run_or_pass_on(reader)
@@ -107,6 +109,8 @@ class WorkflowRunner(Runner):
                 attempt.key,
             )
             return Resume(delay=RETRY_DELAY, error=f"internal error of the worker: {type(error).__name__}")
+        finally:
+            self._budget.release(reader)
 
     async def _run_or_pass_on(self, reader: Reader) -> Outcome:
         claimed = reader.attempt.claimed

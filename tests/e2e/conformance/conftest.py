@@ -35,7 +35,7 @@ def platform(databases, template_database, new_broker, tmp_path_factory) -> Iter
     settings = {
         "TOCSIN_POLICY_FILE": str(policy),
         "TOCSIN_SECRET_KEY": "k" * 32,
-        "TOCSIN_BODY_LIMIT": "8000000",
+        "TOCSIN_BODY_LIMIT": "32000000",
     }
     with new_broker() as broker, Platform(databases.server.url_of(name), broker, **settings) as running:
         running.node()

@@ -29,6 +29,8 @@ FIGURES = {
         "DBOS, 10-step backlog, rate",
         "Absurd, 10-step backlog, rate",
     ],
+    "values": ["tocsin, a workflow gathers 200 children", "DBOS, a workflow gathers 200 children"],
+    "large-values": ["2 with 1.6 MB, time", "2 with 1.6 MB, memory of the worker"],
     "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run"],
     "beats": ["tocsin, lateness p99", "RedBeat, lateness p99", "tocsin, compared with a loop"],
     "spread": ["100 a second, CPU of a run", "500 a second, lateness p99"],

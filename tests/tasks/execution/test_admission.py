@@ -13,7 +13,7 @@ from tocsin.config.settings import Settings
 from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import OWN_QUEUES, TASK_KINDS
 from tocsin.store.attempts.overflow import Line
-from tocsin_tasks.execution.admission import UNKNOWN_TARGET, Admission
+from tocsin_tasks.execution.admission import UNKNOWN_TARGET, ActivityAdmission, Admission
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempts
 
 QUEUES = consumed(Tier, ["default"], 1)
@@ -110,3 +110,13 @@ def test_number_of_attempts_without_a_slot_is_bounded():
     attempts = Attempts(Admission(1))
     waiting = [begun(attempt({})) for _ in range(LENT_PER_SLOT + 1)]
     assert [attempts.lend(waiter) for waiter in waiting] == [True] * LENT_PER_SLOT + [False]
+
+
+@pytest.mark.parametrize(("chosen", "counts"), [({}, [72, 15, 651]), ({"workflow_slots": 100}, [72, 15, 3])])
+def test_only_async_activities_get_more_slots_and_only_by_default(chosen, counts):
+    settings = Settings(**chosen)
+    admission = ActivityAdmission(settings.activity_slots, settings.workflow_slots, QUEUES, "ask".__ne__)
+    slot = admission.admit(line(UNKNOWN_TARGET, kind="activity"))
+    admission.set_target(slot, "ask")
+    admission.release(slot)
+    assert fill(admission, *(line(name, kind="activity") for name in ("render", "resize", "ask"))) == counts

@@ -177,7 +177,7 @@ def test_stuck_activities_delay_neither_later_ones_nor_the_end_of_the_worker(sho
 def test_limit_of_a_result_is_measured_before_the_codec(shop: Shop) -> None:
     shop.worker(**TROUBLES, **CODEC)
     shop.worker(**TROUBLES, **CODEC, TOCSIN_POOLS="far")
-    runs = [start(shop, "counts", *args) for args in ([20_000], [100_000, "far"], [110_000])]
+    runs = [start(shop, "counts", *args) for args in ([20_000], [400_000, "far"], [440_000])]
     results = [VALUES.open(json.loads(shop.platform.wait_for_end(run)["output"]["text"])) for run in runs]
-    assert results[:2] == [20_000, 100_000]
-    assert results[2].startswith("its result has 4290001 bytes, more than 4194304: store")
+    assert results[:2] == [20_000, 400_000]
+    assert results[2].startswith("its result has 17160001 bytes, more than 16777216: store")

@@ -318,13 +318,13 @@ def test_outbox_has_the_size_limit_of_the_api(shared_platform, client, applicati
         with application.connection.transaction():
             client.start_workflow(echo, text, id=id, in_transaction=application.connection)
 
-    start("largest", 2**20)
+    start("largest", 2**24)
     with pytest.raises(ValueError, match="TOCSIN_BODY_LIMIT"):
-        start("larger", 2**20 + 1)
+        start("larger", 2**24 + 1)
     relay(client, application)
     assert started(shared_platform) == ["largest"]
-    monkeypatch.setenv("TOCSIN_BODY_LIMIT", str(2**21))
-    start("larger", 2**20 + 1)
+    monkeypatch.setenv("TOCSIN_BODY_LIMIT", str(2**25))
+    start("larger", 2**24 + 1)
     assert application.column("SELECT workflow_id FROM tocsin_outbox") == ["larger"]
 
 

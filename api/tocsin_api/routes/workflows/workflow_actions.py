@@ -201,7 +201,7 @@ def history(call: Call) -> ApiResponse:
     def work(conn: Connection, key: RunKey) -> ApiResponse:
         items = [
             serialize(HistoryEvent, event, number=number, run_id=_run_of(key, event))
-            for number, event in messages.history(conn, key, query.after, query.limit)
+            for number, event in messages.history(conn, key, query.after, query.limit, is_brief=call.is_brief)
         ]
         return as_json(serialize(HistoryPage, items=items))
 
@@ -418,6 +418,7 @@ _START = Operation(
     "startWorkflow", "POST", "/workflows", start, "Start a workflow", tag="workflows", status=201,
     alternate_status=200, request=StartBody, query=WaitQuery, response=StartedOut,
     problems=("workflow_id_taken", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+    has_values=True,
 )  # fmt: skip
 OPERATIONS = (
     _START,
@@ -425,6 +426,7 @@ OPERATIONS = (
         "startWorkflows", "POST", "/workflows/batch", start_many,
         "Start many workflows, each as POST /workflows does", tag="workflows", request=ItemsBody, response=ItemsOut,
         problems=("bad_header",), idempotent=True,
+        has_values=True,
     ),
     Operation(
         "getWorkflow", "GET", "/workflows/{workflow_id}", read, "Get the run of a workflow with its result",
@@ -438,6 +440,7 @@ OPERATIONS = (
         "signalWorkflow", "POST", "/workflows/{workflow_id}/signal", signal, "Send a signal to a workflow",
         tag="workflows", status=202, request=MessageBody, response=RunOut,
         problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+        has_values=True,
     ),
     Operation(
         "cancelWorkflow", "POST", "/workflows/{workflow_id}/cancel", cancel,
@@ -472,11 +475,13 @@ OPERATIONS = (
         "queryWorkflow", "POST", "/workflows/{workflow_id}/query", query, "Query the state of a workflow",
         tag="workflows", status=202, request=MessageBody, query=WaitQuery, response=AskedOut,
         problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+        has_values=True,
     ),
     Operation(
         "updateWorkflow", "POST", "/workflows/{workflow_id}/update", update, "Send an update to a workflow",
         tag="workflows", status=202, request=UpdateBody, query=WaitQuery, response=AskedOut,
         problems=("not_found", "gone", "workflow_ended", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+        has_values=True,
     ),
     Operation(
         "getWorkflowAnswer", "GET", "/workflows/{workflow_id}/answers/{answer_id}", reply,

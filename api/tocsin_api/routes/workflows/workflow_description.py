@@ -114,11 +114,11 @@ class DescriptionOut(Out):  # type: ignore[no-redef]  # mypy's plugin adds its o
 def read(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/description"""
     served = waits.served_queues(call.settings.shards)
-    return at_run(call, lambda conn, key: as_json(_view(conn, key, served)), call.transaction)
+    return at_run(call, lambda conn, key: as_json(_view(conn, key, served, call.is_brief)), call.transaction)
 
 
-def _view(conn: Connection, key: RunKey, served: ServedQueues) -> Json:
-    workflow = description.describe(conn, key, served)
+def _view(conn: Connection, key: RunKey, served: ServedQueues, is_brief: bool) -> Json:
+    workflow = description.describe(conn, key, served, is_brief=is_brief)
     call, wait, state = workflow.call, workflow.wait, workflow.wait_state
     relatives = {
         "parent_run_id": workflow.parent,

@@ -82,6 +82,12 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
     return bool(ended)
 
 
+def has_token(conn: ApiConnection, key: RunKey, token: UUID) -> bool:
+    """Return whether `complete` may accept this token. Index: runs_pkey."""
+    row = conn.execute(select(runs.c.lease_token, runs.c.sent_token).where(run_condition(key))).first()
+    return any(stored and hmac.compare_digest(stored.bytes, token.bytes) for stored in row or ())
+
+
 def set_state(
     conn: ApiConnection,
     key: RunKey,

@@ -15,8 +15,8 @@ from tocsin.ids import RunKey
 from tocsin.model.status import Overlap, RunOrigin
 from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.attempts.records import Claimed, Lease, SentTask
-from tocsin.store.shards.async_connections import decode_json
 from tocsin.workflows.values.exact_json import task_from_text, task_with_body
+from tocsin.workflows.values.json_text import decode_json
 
 CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
 _REQUESTED = (RunOrigin.MANUAL, RunOrigin.RERUN)
@@ -43,6 +43,7 @@ def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
         job_name=row.name,
         job=_decoded(row.job) if row.job else _NOTHING,
         task=task,
+        is_outline=row.is_outline,
         task_text="" if run_task else _cache_key(row),
         retry_policy=own["retryPolicy"] if "retryPolicy" in own else _decoded(row.retry_policy),
         timeout=timeout if row.poll_left is None else max(0.0, row.poll_left),

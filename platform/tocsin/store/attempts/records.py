@@ -94,6 +94,7 @@ class Claimed(Struct, frozen=True, kw_only=True):
         None  # `pause` or `cancel`: an unread request to the workflow that has created this run
     )
     is_workflow_job: bool = False  # a workflow of a declared job: neither a started one nor a child
+    is_outline: bool = False  # `task` lacks its large fields; see `large_tasks`
     is_sent: bool = False  # this attempt was sent before, and its lease has expired
     sent: SentTask | None = None
     start_key: str | None = None  # see `store/workflows/starting`

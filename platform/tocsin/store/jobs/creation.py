@@ -38,7 +38,8 @@ from tocsin.store.jobs.records import Job, wake
 from tocsin.store.schema.tables import specs
 from tocsin.store.shards.arrays import json_text
 from tocsin.store.shards.transactions import database_now
-from tocsin.workflows.values.exact_json import changed_body
+from tocsin.workflows.values.exact_json import body_of, changed_body, outline_of
+from tocsin.workflows.values.json_text import encode_json
 
 _MICROSECOND = timedelta(microseconds=1)
 
@@ -52,7 +53,8 @@ def new_job(
     """
     job_id, document = new_job_id(namespace, doc.name, now, position), doc.document()
     due = first_due(job_id, doc, now)
-    row = row_of(job_id, namespace, doc, document, due, now) | {"workflow_kind": workflow_kind, "version": 1}
+    row = row_of(job_id, namespace, doc, document, due, now, is_started=workflow_kind == "started")
+    row |= {"workflow_kind": workflow_kind, "version": 1}
     if doc.service_level is not None:
         row["checked_to"] = checks_start(doc, due, now)
     job = Job(
@@ -94,10 +96,21 @@ def create_all(
 
 
 def row_of(
-    job_id: UUID, namespace: str, doc: JobDocument, document: dict[str, Any], due: Due | None, now: datetime
+    job_id: UUID,
+    namespace: str,
+    doc: JobDocument,
+    document: dict[str, Any],
+    due: Due | None,
+    now: datetime,
+    *,
+    is_started: bool = False,
 ) -> dict[str, Any]:
     """Return the row of a new or edited job for the statements in `sql`; `document` is `doc.document()`."""
-    (definition, extras), body = stored_parts(document), changed_body(document["task"])
+    definition, extras = stored_parts(document)
+    if is_started and (outline := outline_of(definition["task"])):  # see `attempts/large_tasks`
+        definition, body = definition | {"task": outline}, body_of(document["task"])
+    else:
+        body = changed_body(document["task"])
     spec = doc.schedule and spec_of(doc.schedule, doc.catch_up)
     limits = doc.service_level.limits if doc.service_level else {}
     row = {
@@ -106,7 +119,7 @@ def row_of(
         "namespace": namespace,
         "name": doc.name,
         "at": now,
-        "json_body": None if body is None else json.dumps(body),  # a text, because jsonb would change it
+        "json_body": None if body is None else encode_json(body).decode(),  # jsonb would change it
         "owner": doc.owner,
         "labels": doc.labels,
         "definition": definition,

@@ -105,6 +105,14 @@ def begin(conn: Connection, partition: int, key: Key) -> StoredResponse | None:
     return _read(conn, partition, key, key.former) if stored is None and key.former else stored
 
 
+def has_response(conn: Connection, partition: int, key: Key) -> bool:
+    """Return whether a request with this key has succeeded, whatever its body. Index: idempotency_keys_pkey."""
+    return (
+        conn.scalar(select(keys.c.key).where(keys.c.partition_id == partition, keys.c.key == key.scope))
+        is not None
+    )
+
+
 async def stored_responses(
     conn: AsyncConnection[Any], requests: Sequence[tuple[int, Key]]
 ) -> list[StoredResponse | None]:

@@ -39,6 +39,7 @@ from tocsin.store.shards.async_connections import execute_long
 from tocsin.store.shards.connections import named_rows
 from tocsin.store.shards.day_ranges import Days, groups, read_in_groups, scan
 from tocsin.store.shards.transactions import database_now, driver
+from tocsin.workflows.values.json_text import LARGE_BYTES
 
 T = TypeVar("T")
 _LONG = ("output", "output_type", "changed_task", "task_patches", "begun_task", "traceback", "wait_state")
@@ -46,10 +47,24 @@ _HORIZON = text("SELECT nullif(live_horizon(), '-infinity')")
 _NULLS = dict.fromkeys(runs.c.keys())
 _OF_RUN = """x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = k.scheduled_at
           AND ON_DAYS(x.scheduled_at)"""
+_COLUMNS = ", ".join(f"r.{name}" for name in _NULLS if name not in ("output", "changed_task"))
+
+
+def _shortened(output: str) -> str:
+    """Return an output; with `is_brief`, only the beginning of a large value of a workflow."""
+    is_value = "(r.own IS NOT NULL OR r.task_kind = 'workflow')"
+    return (
+        f"CASE WHEN %(is_brief)s AND {is_value} THEN substring({output} FOR {LARGE_BYTES}) ELSE {output} END"
+    )
+
+
 # Index: the primary keys, triggers_job. The output is that of the last attempt that had one. The last event of a
 # workflow has its traceback, if it is a failure.
 _GET = f"""
-SELECT k.n, {", ".join(f"r.{name}" for name in _NULLS)}, j.name AS job_name, j.namespace, j.jitter_us, o.*,
+SELECT k.n, {_COLUMNS}, j.name AS job_name, j.namespace, j.jitter_us, o.content_type, o.size, o.truncated,
+       {_shortened("r.output")} AS output, {_shortened("o.content")} AS content,
+       coalesce(octet_length(r.output), octet_length(o.content), 0) AS stored_size,
+       CASE WHEN r.own IS NULL THEN r.changed_task END AS changed_task,
        CASE WHEN r.status <> 'succeeded' OR r.attempt > 1 THEN (
            SELECT json_agg(a ORDER BY attempt) FROM (
                SELECT attempt, started_at, finished_at, reason, error, http_status, lease_owner AS worker, traceback
@@ -114,9 +129,13 @@ class Run:
         return self.row.upstreams is not None and self.row.origin == "schedule"
 
 
-def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> Run:
+def get(
+    conn: Connection, key: RunKey, namespace: str, retention: timedelta, *, is_brief: bool = False
+) -> Run:
     """Return a run with its output and tracebacks. Raises NotFoundError, or GoneError past the retention."""
-    for row in named_rows(driver(conn), Days.of_keys([key]).bind(_GET), key_arguments([key])):
+    for row in named_rows(
+        driver(conn), Days.of_keys([key]).bind(_GET), key_arguments([key]) | {"is_brief": is_brief}
+    ):
         if row.namespace == namespace:
             return _run_of(key, row)
     if key.scheduled_at < database_now(conn) - retention:
@@ -127,14 +146,18 @@ def get(conn: Connection, key: RunKey, namespace: str, retention: timedelta) -> 
 async def get_all(conn: AsyncConnection[Any], keys: Sequence[RunKey]) -> list[Run | None]:
     """Return runs of any team as `get` does, in one statement.
 
-    The result has None for a run that this shard does not have, and for the oldest runs if the keys have too many
-    days for one statement. The caller then uses `get`.
+    The result has None for a run that this shard does not have, for one with a large result, and for the oldest
+    runs if the keys have too many days for one statement. The caller then uses `get`.
     """
     newest, *_ = groups(keys, lambda key: key)
     statement = Days.of_keys(newest).bind(_GET)
-    cursor = await execute_long(conn, statement, key_arguments(keys), named_rows=True)
-    rows = {row.n: row for row in await cursor.fetchall()}
+    cursor = await execute_long(conn, statement, key_arguments(keys) | {"is_brief": True}, named_rows=True)
+    rows = {row.n: row for row in await cursor.fetchall() if not _is_shortened(row)}
     return [_run_of(key, rows[n]) if n in rows else None for n, key in enumerate(keys, start=1)]
+
+
+def _is_shortened(row: Any) -> bool:
+    return bool(len(row.output or row.content or b"") < row.stored_size)
 
 
 def _run_of(key: RunKey, row: Any) -> Run:
@@ -151,11 +174,17 @@ def _run_of(key: RunKey, row: Any) -> Run:
             all_attempts[-1] = replace(all_attempts[-1], traceback=traceback)
     if row.output is not None:
         output = Output(
-            content=row.output, content_type=row.output_type, size=len(row.output), truncated=False
+            content=row.output,
+            content_type=row.output_type,
+            size=row.stored_size,
+            truncated=_is_shortened(row),
         )
     elif row.content is not None:
         output = Output(
-            content=row.content, content_type=row.content_type, size=row.size, truncated=row.truncated
+            content=row.content,
+            content_type=row.content_type,
+            size=row.size,
+            truncated=row.truncated or _is_shortened(row),
         )
     maintenance = [
         Window(_time(began), _time(ended), reason) for began, ended, reason in row.maintenance or ()

@@ -203,6 +203,7 @@ runs = Table(
     Column("repeats", SmallInteger),  # how often the run was repeated although it had succeeded
     Column("upstreams", JSONB),  # runs that it waited for, with their outputs; see `store/dependencies`
     # Task of the last attempt of a run with changes; NULL: the task of its job. JSON keeps the order of keys.
+    # With `own`: the whole task, if it is large (`store/attempts/large_tasks.py`).
     Column("changed_task", JSON(none_as_null=True)),
     Column("task_patches", JSON(none_as_null=True)),  # which each attempt applies to the task of the job
     Column("deferred_ms", SmallInteger),  # from the end of the call to `finished_at`, if the worker was busy

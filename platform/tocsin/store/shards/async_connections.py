@@ -6,14 +6,12 @@ They follow the rules of `connections`: behind a pooler, settings are applied pe
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import lru_cache
 from typing import Any, NewType, Self
 
-import msgspec
 import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import namedtuple_row, tuple_row
@@ -24,6 +22,7 @@ from tocsin.store.shards import capacity
 from tocsin.store.shards.connections import CUSTOM_PLANS, NO_JIT, PREPARE_AFTER, PooledError
 from tocsin.store.shards.session import Session, inspection_sql, needs_transaction, parse_url, settings_sql
 from tocsin.store.shards.watchdog import Watch, WatchedAsyncConnection
+from tocsin.workflows.values.json_text import decode_json
 
 # Keys are passed as arrays. Looking up their rows by index is always right, whatever sizes the planner estimates.
 _SESSION = {
@@ -158,14 +157,6 @@ def _numbered(statement: str) -> tuple[bytes, list[str]]:
     """Return the statement with the placeholders of PostgreSQL, and the names of its arguments."""
     names = list(dict.fromkeys(re.findall(r"%\((\w+)\)s", statement)))
     return (statement % {name: f"${n}" for n, name in enumerate(names, start=1)}).encode(), names
-
-
-def decode_json(text: str | bytes) -> Any:
-    """Return what `json.loads` does, several times faster."""
-    try:
-        return msgspec.json.decode(text)
-    except msgspec.DecodeError:  # a lone surrogate, or a number beyond the range of a float
-        return json.loads(text)
 
 
 @asynccontextmanager

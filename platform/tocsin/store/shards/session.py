@@ -53,6 +53,10 @@ _DIFFERENCES = ", ".join([
     *(f"current_setting('{name}', true) <> '{value}'" for name, value in _REQUIRED.items()),
     *(f"nullif(current_setting('{name}'), '0')::interval < '{value} ms'" for name, value in _SHORTEST.items()),
 ])  # fmt: skip
+# Several times faster than the default, pglz. A server may be built without it.
+_PREFER_LZ4 = (
+    "DO 'BEGIN SET default_toast_compression = lz4; EXCEPTION WHEN invalid_parameter_value THEN NULL; END'"
+)
 _SEARCH_PATH = re.compile(r"(?:^| +)(?:-c ?|--)search_path=([a-z_][a-z0-9_]*)(?= |$)")
 # Statements that begin or end a transaction, need no settings, or must not be in a transaction.
 _WITHOUT_TRANSACTION = re.compile(r"(BEGIN|COMMIT|ROLLBACK|SHOW|LISTEN)\b|ALTER TABLE .* CONCURRENTLY$")
@@ -125,6 +129,7 @@ class Session:
         statements = [
             *(f"RESET {name}" for name in made if name not in self._made),
             settings_sql(changed, local=False),
+            "" if made or self.is_pooled else _PREFER_LZ4,
         ]
         return "; ".join(filter(None, statements)).encode()
 

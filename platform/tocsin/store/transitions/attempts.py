@@ -18,6 +18,7 @@ from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store import earlier_releases
 from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
+from tocsin.store.run_sql.large_values import IS_OUTLINE
 from tocsin.store.run_sql.routing import POOL
 
 # Whether a newer run has asked the running run `r` to end (`cancellation.REPLACE`), and the error that says so.
@@ -46,18 +47,14 @@ _JOB_FIELDS = f"""CASE WHEN j.task_kind IN ({sql_list(lambda kind: kind.reads_jo
     'schedule', j.definition -> 'schedule', 'catchUp', j.definition -> 'catchUp', 'labels', j.labels)::text END"""
 _SENT_TASK = """CASE WHEN r.sent_token IS NOT NULL OR r.delivery IS NOT NULL THEN json_strip_nulls(json_build_object(
     'token', r.sent_token, 'delivery', r.delivery, 'is_running', r.begun_attempt = r.attempt, 'claimed_at', c.now)) END"""
-# What an attempt needs of its job `j`: the columns to read, and the facts to return from them.
-_JOB_COLUMNS = f"""j.name, j.namespace, j.owner, j.pool, j.task_kind, j.timeout_us, j.gate, j.overlap, j.definition,
-           CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body, {_JOB_FIELDS} AS job"""
-_JOB_FACTS = """j.name, j.namespace, j.owner, j.pool, j.timeout_us, j.gate, j.overlap, j.json_body, j.job,
-    j.definition #>> '{schedule,timeZone}' AS time_zone, j.definition ->> 'retryPolicy' AS retry_policy"""
 
 # Index: jobs_pkey, runs_pkey of the scheduled days. Cost: two probes and one new row version per run.
 # A claim whose commit was not acknowledged is repeated with the same token, and matches its own rows.
 # `attempts/claimed_rows.py` interprets the result.
 CLAIM = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALIZED (
-    SELECT a.*, {_JOB_COLUMNS}
+    SELECT a.*, j.name, j.namespace, j.owner, j.pool, j.task_kind, j.timeout_us, j.gate, j.overlap, j.definition,
+           CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body, {_JOB_FIELDS} AS job
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                 %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
@@ -71,10 +68,13 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = j.t
 FROM asked j, clock c
 WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = j.attempt AND (r.status = 'queued' OR r.lease_token = j.token)
-RETURNING j.n, {_JOB_FACTS},
+RETURNING j.n, j.name, j.namespace, j.owner, j.pool, j.timeout_us, j.gate, j.overlap, j.job,
+    j.definition #>> '{{schedule,timeZone}}' AS time_zone, j.definition ->> 'retryPolicy' AS retry_policy,
     coalesce(r.own ->> 'task', j.definition ->> 'task') AS task, (r.own - 'task')::text AS own,
     r.origin, r.limited, r.cancel_requested, r.past_attempts, r.deaths, r.sent_secrets, r.sent_attempt, r.poll_url,
-    r.kept_time, r.stands_for, r.repeats, r.upstreams, r.begun_task, r.changed_task, r.task_patches, r.release,
+    r.kept_time, r.stands_for, r.repeats, r.upstreams, r.begun_task, r.task_patches, r.release,
+    {IS_OUTLINE} AS is_outline, CASE WHEN NOT {IS_OUTLINE} THEN j.json_body END AS json_body,
+    CASE WHEN r.own IS NULL THEN r.changed_task END AS changed_task,
     r.is_pinned, r.start_key, {_SENT_TASK} AS sent_task,
     {IS_LATE_ON_PURPOSE} AS late_on_purpose, {_NEXT_RUN_IN} AS next_run_in,
     date_part('epoch', r.started_at - r.scheduled_at) AS lateness, date_part('epoch', c.now - r.started_at) AS elapsed,

@@ -268,12 +268,12 @@ START_CHILDREN = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERIALIZED (
     SELECT r.partition_id, a.job_id, r.scheduled_at + (a.own ->> 'seq')::int8 * interval '1 microsecond' AS scheduled_at,
            r.job_id AS of_job, r.own ->> 'pool' AS pool, r.own ->> 'owner' AS owner, r.own -> 'labels' AS labels, r.job_version,
-           coalesce(a.own ->> 'tier', r.tier) AS tier, a.own, a.token, a.attempt,
+           coalesce(a.own ->> 'tier', r.tier) AS tier, a.own, a.token, a.attempt, a.large_task,
            (SELECT now FROM clock) + nullif((a.own ->> 'delaySec')::float8, 0) * interval '1 second' AS delayed_to,
            coalesce(r.kept_time, r.stands_for) AS kept_time
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(own_jobs)s::uuid[], %(owns)s::jsonb[],
-                %(own_tokens)s::uuid[], %(own_attempts)s::int4[])
-         AS a (partition_id, of_job, of_scheduled_at, job_id, own, token, attempt)
+                %(own_tokens)s::uuid[], %(own_attempts)s::int4[], %(large_tasks)s::json[])
+         AS a (partition_id, of_job, of_scheduled_at, job_id, own, token, attempt, large_task)
     JOIN runs r ON r.partition_id = a.partition_id AND r.job_id = a.of_job AND r.scheduled_at = a.of_scheduled_at
     WHERE ON_DAYS(r.scheduled_at)
 ), hidden AS (
@@ -301,14 +301,14 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), children AS MATERI
 )
 INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own, created_at,
                   release, lease_owner, lease_token, lease_expires_at, started_at, attempt_started_at, deadline_at, kept_time,
-                  labels, account)
+                  labels, account, changed_task)
 SELECT w.partition_id, w.job_id, w.scheduled_at, CASE WHEN w.token IS NULL THEN 'scheduled' ELSE 'running' END, 'workflow',
        w.attempt - (w.token IS NULL)::int, w.job_version, w.tier, (SELECT jsonb_object_keys(w.own -> 'task') LIMIT 1),
        w.own - 'release', c.now, w.own ->> 'release',
        CASE WHEN w.token IS NOT NULL THEN %(owner)s END, w.token,
        s.at + least(%(lease)s, (w.own #>> '{{task,activity,leaseSec}}')::float8 * interval '1 second'), s.at, s.at,
        s.at + (w.own ->> 'timeoutSec')::float8 * interval '1 second', w.kept_time, w.own -> 'labels',
-       {accounts.delay("w.delayed_to")}
+       {accounts.delay("w.delayed_to")}, w.large_task
 FROM children w, clock c, LATERAL (SELECT CASE WHEN w.token IS NOT NULL THEN c.now END AS at) s
 """
 
@@ -400,9 +400,10 @@ WITH hidden AS (
 ), known AS (
     INSERT INTO workflow_jobs (partition_id, job_id, sort) VALUES (:part, :new_job, 'hidden') ON CONFLICT DO NOTHING
 )
-INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own)
+INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, job_version, tier, task_kind, own,
+                  changed_task)
 SELECT partition_id, :new_job, :new, 'scheduled', origin, 0, job_version, tier, task_kind,
-       jsonb_set(own, '{task,workflow,runId}', to_jsonb(CAST(:old AS text)))
+       jsonb_set(own, '{task,workflow,runId}', to_jsonb(CAST(:old AS text))), changed_task
 FROM runs WHERE partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at
 RETURNING job_version
 """

@@ -11,12 +11,13 @@ from uuid import UUID
 from sqlalchemy import Connection, text
 
 from tocsin.ids import RunKey, parse_run_id
+from tocsin.store.run_sql.large_values import EVENT_DATA, IS_OUTLINE
 from tocsin.store.run_sql.stuck import ServedQueues
 from tocsin.store.runs.manual import key_of
 from tocsin.store.workflows import lookup, waits
 from tocsin.store.workflows.messages import key_parameters
 from tocsin.workflows.history.events import Kind
-from tocsin.workflows.values.exact_json import from_text, task_from_text, task_with_body
+from tocsin.workflows.values.exact_json import OMITTED, body_of, from_text, task_from_text, task_with_body
 
 MAX_PENDING = 10
 MAX_MESSAGES = 20
@@ -25,19 +26,21 @@ MessageState = Literal["unread", "received", "unhandled", "refused", "failed"]
 _OF_RUN = "partition_id = :part AND job_id = :job AND scheduled_at = :scheduled_at"
 # Index: the primary keys. Cost: the history backwards to the start of its last chapter.
 _WORKFLOW = text(f"""
-SELECT r.own, r.changed_task, r.rerun_of, r.wait_state, r.finished_at, r.release, j.name, j.definition,
+SELECT r.own, r.rerun_of, r.wait_state, r.finished_at, r.release, j.name, j.definition,
        j.labels || coalesce(r.labels, '{{}}') AS labels, coalesce(r.own ->> 'pool', j.pool) AS pool,
-       CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body,
+       is_omitted, CASE WHEN NOT is_omitted THEN r.changed_task END AS changed_task,
+       CASE WHEN j.json_version = j.version AND NOT is_omitted THEN j.json_body END AS json_body,
        (SELECT max(number) FROM workflow_events WHERE {_OF_RUN}) AS events,
        r.status = 'cancelled' AND (SELECT kind FROM workflow_events WHERE {_OF_RUN} ORDER BY number DESC LIMIT 1)
            <> 'cancelled' AS is_terminated,
-       (SELECT data FROM workflow_events WHERE {_OF_RUN} AND number > 0 AND kind IN ('started', 'continued')
+       (SELECT {EVENT_DATA} FROM workflow_events WHERE {_OF_RUN} AND number > 0 AND kind IN ('started', 'continued')
         ORDER BY number DESC LIMIT 1) AS first_event
-FROM (SELECT * FROM runs WHERE {_OF_RUN}) r JOIN jobs j USING (partition_id, job_id)
+FROM (SELECT * FROM runs WHERE {_OF_RUN}) r JOIN jobs j USING (partition_id, job_id),
+     LATERAL (SELECT :is_brief AND {IS_OUTLINE} AS is_omitted) large
 """)
 # Index: workflow_events_pkey, workflow_inbox_pkey. One statement, because a workflow task moves messages.
 _MESSAGES = text(f"""
-SELECT * FROM (
+SELECT number, kind, at, {EVENT_DATA} AS data FROM (
     (SELECT number, kind, at, data FROM workflow_events WHERE {_OF_RUN} AND number > 0
        AND (kind IN ('signal', 'update', 'refused', 'updated') OR kind = 'started' AND data ? 'signals')
      ORDER BY number DESC LIMIT {2 * MAX_MESSAGES})
@@ -82,15 +85,17 @@ class Description:
     messages: list[Message]
 
 
-def describe(conn: Connection, key: RunKey, served: ServedQueues) -> Description:
+def describe(conn: Connection, key: RunKey, served: ServedQueues, *, is_brief: bool = False) -> Description:
     """Return the description of a workflow that exists. Cost: reads its history and the runs of its activities."""
-    row = conn.execute(_WORKFLOW, key_parameters(key)).one()
+    parameters = key_parameters(key) | {"is_brief": is_brief}
+    row = conn.execute(_WORKFLOW, parameters).one()
     own, successor = row.own or {}, lookup.newest_successor(conn, key)
     task = (
         task_from_text(own["task"])
         if own
         else row.changed_task or task_with_body(row.definition["task"], row.json_body)
     )
+    arguments = {"args": [{OMITTED: True}]} if row.is_omitted else body_of(row.changed_task or {}) or {}
     parent = own.get("of") or own.get("parent")
     state = row.wait_state if row.wait_state and row.wait_state.get("events") == row.events else {}
     last_state = (row.wait_state or {}) if row.finished_at else state
@@ -100,7 +105,7 @@ def describe(conn: Connection, key: RunKey, served: ServedQueues) -> Description
     earlier_child = parse_run_id(task["workflow"].get("runId", "")) if own else None
     return Description(
         workflow_id=(lookup.id_of(record) if record else str(key)) if own else row.name,
-        call=task.get("workflow", {}) | function | from_text(row.first_event or {}),
+        call=task.get("workflow", {}) | arguments | function | from_text(row.first_event or {}),
         labels=row.labels,
         pool=row.pool,
         release=row.release,
@@ -119,7 +124,7 @@ def describe(conn: Connection, key: RunKey, served: ServedQueues) -> Description
         successor=None if successor == key else successor,
         wait=waits.of(conn, [key], served, limit=MAX_PENDING, window=None).get(key),
         wait_state=state,
-        messages=_messages(conn.execute(_MESSAGES, key_parameters(key)), last_state.get("unhandled", ())),
+        messages=_messages(conn.execute(_MESSAGES, parameters), last_state.get("unhandled", ())),
     )
 
 

@@ -12,10 +12,11 @@ from psycopg import Connection
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.release import Values
+from tocsin.store.run_sql.large_values import WHOLE_TASK
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.workflows import sql
-from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, TASK, WORKFLOW_ID, WORKFLOWS
+from tocsin.store.workflows.pins import FUNCTION, POOL, STATE, WORKFLOW_ID, WORKFLOWS
 from tocsin.store.workflows.release_needs import arguments_of
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import Event, Kind
@@ -37,7 +38,7 @@ SELECT w.* FROM unnest(ARRAY['live', 'troubled']) AS s (state), LATERAL (
 """
 # Index: runs_pkey, jobs_pkey.
 _TASKS = f"""
-SELECT k.n, {TASK}, r.task_patches
+SELECT k.n, {WHOLE_TASK}, r.task_patches
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
      WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
 JOIN runs r USING (partition_id, job_id, scheduled_at) JOIN jobs j USING (partition_id, job_id)
@@ -85,7 +86,12 @@ def page(
 
     def read(group: Sequence[LiveHistory]) -> list[tuple[Any, ...]]:
         keys = [workflow.key for workflow in group]
-        limits = {"after": array([0] * len(keys)), "events": MAX_EVENTS, "bytes": MAX_BYTES}
+        limits = {
+            "after": array([0] * len(keys)),
+            "events": MAX_EVENTS,
+            "bytes": MAX_BYTES,
+            "is_shared": False,
+        }
         events = conn.execute(Days.of_keys(keys).bind(sql.HISTORY).encode(), key_arguments(keys) | limits)
         return [(group[n - 1], *fields) for n, *fields in events]
 

@@ -20,9 +20,10 @@ from sqlalchemy import Connection, select, text
 from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, own_run
 from tocsin.model.status import FINAL
+from tocsin.store.run_sql.large_values import EVENT_DATA
 from tocsin.store.runs import cancellation, manual
 from tocsin.store.runs.manual import run_condition
-from tocsin.store.schema.tables import runs, workflow_events, workflow_inbox
+from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.arrays import key_arguments, text_array
 from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.transactions import BusyError, StaleReadError, database_now
@@ -284,18 +285,17 @@ def resume(conn: Connection, key: RunKey) -> None:
 
 
 def history(
-    conn: Connection, key: RunKey, after: int = 0, limit: int | None = None
+    conn: Connection, key: RunKey, after: int = 0, limit: int | None = None, *, is_brief: bool = False
 ) -> list[tuple[int, Event]]:
     """Return events with their numbers, oldest first. Index: workflow_events_pkey."""
-    statement = (
-        workflow_events.select()
-        .where(table_key(workflow_events, key), workflow_events.c.number > after)
-        .order_by(workflow_events.c.number)
-        .limit(limit)
+    statement = text(f"""SELECT number, kind, at, {EVENT_DATA} AS data FROM workflow_events
+        WHERE {_OF_RUN} AND number > :after ORDER BY number LIMIT :limit""")
+    rows = conn.execute(
+        statement, key_parameters(key) | {"after": after, "limit": limit, "is_brief": is_brief}
     )
     return [
         (row.number, Event(kind=Kind(row.kind), at=row.at, data=from_json(from_text(row.data))))
-        for row in conn.execute(statement)
+        for row in rows
     ]
 
 

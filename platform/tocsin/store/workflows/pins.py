@@ -25,7 +25,6 @@ _KEYS = "%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestam
 _OF_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
 EVENTS = f"workflow_events x WHERE {_OF_RUN} AND ON_DAYS(x.scheduled_at)"
 FUNCTION = "coalesce(r.own, j.definition) #>> '{task,workflow,name}'"
-TASK = "coalesce(r.own, j.definition) -> 'task'"
 WORKFLOW_ID = "coalesce(r.own #>> '{task,workflow,workflowId}', j.name)"
 POOL = "coalesce(r.own ->> 'pool', j.pool)"
 STATE = "workflow_state(r.task_kind, r.status, r.reason, r.attempt, r.own)"

@@ -14,9 +14,11 @@ from tocsin.model.merge import overlay
 from tocsin.model.release import Releases, Values, Work
 from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.cluster.releases import Worker
+from tocsin.store.run_sql.large_values import WHOLE_TASK
 from tocsin.store.runs import backlog
 from tocsin.store.shards.day_ranges import scan
-from tocsin.store.workflows.pins import EVENTS, FUNCTION, POOL, STATE, TASK, WORKFLOW_ID, WORKFLOWS
+from tocsin.store.workflows.pins import EVENTS, FUNCTION, POOL, STATE, WORKFLOW_ID, WORKFLOWS
+from tocsin.workflows.values.exact_json import task_from_text
 
 _LIVE = f"{WORKFLOWS} AND {STATE} IN ('live', 'troubled') AND ON_DAYS(r.scheduled_at)"
 _HAS_RELEASE = f"(r.release IS NOT NULL OR EXISTS (SELECT FROM {EVENTS} OFFSET 0))"
@@ -34,7 +36,7 @@ _PATCHES = """CASE WHEN r.own IS NULL AND r.origin <> 'schedule' THEN (
       AND x.scheduled_at = r.scheduled_at AND ON_DAYS(x.scheduled_at)) END"""
 # Index: those of _ASSIGNED, runs_pkey. Cost: the same.
 _STARTS = f"""
-SELECT {FUNCTION}, {POOL}, j.namespace, {TASK}, {_PATCHES}, count(*), min({WORKFLOW_ID})
+SELECT {FUNCTION}, {POOL}, j.namespace, {WHOLE_TASK}, {_PATCHES}, count(*), min({WORKFLOW_ID})
 FROM {_LIVE} AND {FUNCTION} = ANY(%s) AND NOT {_HAS_RELEASE} GROUP BY 1, 2, 3, 4, 5
 """
 # Index: workflow_jobs_declared, jobs_pkey. Cost: the jobs whose task is a workflow.
@@ -114,7 +116,7 @@ def total(needs: Sequence[Need]) -> list[Need]:
 
 def arguments_of(task: dict[str, Any], patches: Sequence[dict[str, Any]] | None) -> Values:
     """Return `args` and `kwargs` of a workflow that has not begun."""
-    document = {"task": task}
+    document = {"task": task_from_text(task)}
     for patch in patches or ():
         document = overlay(document, {"task": patch})
     fields = document["task"].get(WORKFLOW) or {}

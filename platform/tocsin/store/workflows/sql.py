@@ -5,6 +5,9 @@ array for each workflow. `items`, those that were read from the inbox, is a JSON
 of the event: a lookup in it is a binary search, whereas a join would compare thousands of items with each other.
 """
 
+from tocsin.store.run_sql.large_values import LARGE_STORED_BYTES
+from tocsin.workflows.values.json_text import LARGE_BYTES
+
 
 def repair_policy(run: str) -> str:
     """Return the retry policy that binds a repair. A Celery task that has reported its failure may always be repeated."""
@@ -21,8 +24,8 @@ def cause_of(run: str) -> str:
 
 # Index: workflow_events_pkey of the scheduled days. Returns a page of the events after the last one that the worker knows
 # (`after`), or of the last chapter, and for each event whether another follows. Cost: the page; for a whole chapter also
-# one pass over it to find its first event.
-HISTORY = """
+# one pass over it to find its first event. A statement that `is_shared` returns no large data.
+HISTORY = f"""
 WITH asked AS MATERIALIZED (
     SELECT k.partition_id, k.job_id, k.scheduled_at, k.n, CASE WHEN k.after > 0 THEN k.after ELSE coalesce((
         SELECT c.number - 1 FROM workflow_events c WHERE c.partition_id = k.partition_id AND c.job_id = k.job_id
@@ -32,7 +35,8 @@ WITH asked AS MATERIALIZED (
          WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, after, n)
     WHERE k.after >= 0
 )
-SELECT k.n, e.number, e.kind, e.at, e.data, e.has_more
+SELECT k.n, e.number, e.kind, e.at,
+       CASE WHEN NOT %(is_shared)s OR pg_column_size(e.data) <= {LARGE_STORED_BYTES} THEN e.data END, e.has_more
 FROM asked k
 CROSS JOIN LATERAL (
     SELECT e.number, e.kind, e.at, e.data, lead(e.number) OVER numbers IS NOT NULL AS has_more,
@@ -49,13 +53,21 @@ ORDER BY k.n, e.number
 # Index: workflow_inbox_pkey, then runs_pkey and run_outputs_pkey of the scheduled day. The output of an activity is stored
 # with its run. A reset comes first, because the worker must know it before it replays the history. Requests to cancel or
 # pause are in every page. Only a failed activity has a retry policy here, and only one that has begun is bound by it.
-# Without `OFFSET 0`, PostgreSQL 18 plans to read all runs of a day that is still small.
+# Without `OFFSET 0`, PostgreSQL 18 plans to read all runs of a day that is still small. An item `is_left` without its
+# values if they are large in a statement that `is_shared`, or follow `inbox_bytes` of other items.
+_OUTPUT_BYTES = "coalesce(octet_length(a.output), octet_length(o.content), 0)"
+_ITEM_BYTES = (
+    f"{_OUTPUT_BYTES} + {LARGE_BYTES // LARGE_STORED_BYTES} * coalesce(pg_column_size(i.data), 0)::int8"
+)
+_IS_LEFT = f"""(i.kind NOT IN ('cancel', 'pause') AND CASE WHEN %(is_shared)s THEN {_ITEM_BYTES} > {LARGE_BYTES}
+    ELSE coalesce(sum({_ITEM_BYTES}) OVER earlier, 0) > %(inbox_bytes)s END)"""
 INBOX = f"""
-SELECT k.n, i.kind, i.item, i.at, i.data,
+SELECT k.n, {_IS_LEFT} AS is_left, i.kind, i.item, i.at, CASE WHEN NOT {_IS_LEFT} THEN i.data END,
        CASE WHEN i.kind = 'activity_ended' AND a.status <> 'succeeded'
             THEN CASE WHEN a.started_at IS NULL THEN '{{}}' ELSE {repair_policy("a")} END END,
        CASE WHEN i.kind = 'child_ended' AND a.status = 'failed' THEN ({cause_of("a")}) END,
-       a.status, a.reason, a.error, coalesce(a.output, o.content), coalesce(a.output_type, o.content_type)
+       a.status, a.reason, a.error, CASE WHEN NOT {_IS_LEFT} THEN coalesce(a.output, o.content) END,
+       coalesce(a.output_type, o.content_type)
 FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(limits)s::int4[]) WITH ORDINALITY
      AS k (partition_id, job_id, scheduled_at, items, n)
 CROSS JOIN LATERAL (
@@ -74,6 +86,8 @@ LEFT JOIN LATERAL (
     SELECT * FROM run_outputs o WHERE o.partition_id = a.partition_id AND o.job_id = a.job_id
       AND o.scheduled_at = a.scheduled_at AND o.attempt = a.attempt AND ON_DAYS(o.scheduled_at) OFFSET 0
 ) o ON true
+WINDOW earlier AS (PARTITION BY k.n ORDER BY i.kind NOT IN ('reset', 'repair'), i.at, i.kind, i.item
+                   ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING)
 ORDER BY k.n, i.kind NOT IN ('reset', 'repair'), i.at, i.kind, i.item
 """
 

@@ -119,7 +119,7 @@ def _replace_job(conn: Connection, job: jobs.Job, doc: JobDocument, namespace: s
         raise StaleReadError  # a concurrent edit may have declared or deleted the job
     document = doc.document()
     if not job_edits.is_unchanged(job.document, document):
-        row = creation.row_of(job.job_id, namespace, doc, document, None, database_now(conn))
+        row = creation.row_of(job.job_id, namespace, doc, document, None, database_now(conn), is_started=True)
         rows = json_text([row | {"version": job.version + 1, "workflow_kind": "started"}])
         conn.exec_driver_sql(sql.UPDATE, {"rows": rows, "count": 1, "extras": known_extras()})
     return document

@@ -20,7 +20,8 @@ from tocsin.store.transitions import creation, details, workflows
 from tocsin.store.workflows import sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.history.events import GIVEN_UP, STOPPED, Kind
-from tocsin.workflows.values.exact_json import task_with_text, with_text
+from tocsin.workflows.values.exact_json import outline_of, task_with_text, with_text
+from tocsin.workflows.values.json_text import encode_json
 
 _CHUNK_ITEMS = 100
 
@@ -116,11 +117,13 @@ def child_arguments(
     with_owner = next(
         (workflow_task for workflow_task in workflow_tasks if workflow_task.owner), workflow_tasks[0]
     )
+    definitions, large_tasks = zip(*(_stored_definition(key, child) for key, child in children), strict=True)
     return {
         "owner": with_owner.owner,
         "lease": with_owner.lease,
         "own_jobs": [own_run(key, 0).job_id for key, _ in children],
-        "owns": text_array(to_text(_stored_definition(key, child)) for key, child in children),
+        "owns": text_array(map(to_text, definitions)),
+        "large_tasks": text_array(large_tasks),
         "own_tokens": [child.token for _, child in children],
         "own_attempts": [child.attempt for _, child in children],
     }
@@ -168,12 +171,15 @@ def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
     return {"events": to_text(events), "items": to_text(items)}
 
 
-def _stored_definition(key: RunKey, child: ChildRun) -> dict[str, Any]:
-    """Return the value of `runs.own`. The database reports the end of the run to the workflow in `of`, if any."""
+def _stored_definition(key: RunKey, child: ChildRun) -> tuple[dict[str, Any], str | None]:
+    """Return `runs.own` and `runs.changed_task`. The database reports the run's end to the workflow in `of`."""
     workflow = {"job": str(key.job_id), "at": key.scheduled_at.isoformat()}
-    definition = {**child.definition, "task": task_with_text(child.definition["task"])}
+    outline = outline_of(task := child.definition["task"])
+    definition = {**child.definition, "task": outline or task_with_text(task)}
     relation = "of" if child.definition.get("awaited", True) else "parent"
-    return {"seq": child.seq, **definition, relation: workflow}
+    return {"seq": child.seq, **definition, relation: workflow}, encode_json(
+        task
+    ).decode() if outline else None
 
 
 def label_arguments(keys: Sequence[RunKey], workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any] | None:

@@ -23,6 +23,7 @@ from tocsin.ids import RunKey, own_run, parse_run_id
 from tocsin.store.shards.day_ranges import Days, read_in_groups
 from tocsin.store.shards.transactions import driver
 from tocsin.workflows.history.events import MAX_STORED_NAMES
+from tocsin.workflows.values.exact_json import from_text
 
 PARTS = 200  # intervals in the overview
 MAX_GROUPS = 50
@@ -54,7 +55,10 @@ WITH history AS NOT MATERIALIZED (
            min(number) FILTER (WHERE NOT is_start) AS ended_by, max(data ->> 'fireAt')::timestamptz AS fires_at,
            max(coalesce(data ->> 'firstRun', data ->> 'runId')) FILTER (WHERE data ? 'reused') AS earlier_run,
            max(coalesce(data #>> '{{error,message}}', data ->> 'error')) AS error
-    FROM (SELECT *, kind IN ('activity_wanted', 'child_wanted', 'timer_wanted') AS is_start FROM history) e
+    -- OFFSET 0: a large event is decompressed once, and not for each of its fields.
+    FROM (SELECT number, kind, at,
+                 CASE WHEN pg_column_size(data) < {MAX_ARGUMENT_BYTES} THEN data ELSE data - 'exact' END AS data,
+                 kind IN ('activity_wanted', 'child_wanted', 'timer_wanted') AS is_start FROM history OFFSET 0) e
     WHERE is_start OR kind IN ('activity_ended', 'child_ended', 'timer_fired') GROUP BY 1 HAVING bool_or(is_start)
 ), spans AS MATERIALIZED (
     SELECT p.number, p.seq, p.kind, p.name, p.earlier_run, p.started_at, p.ended_by, p.fires_at,
@@ -96,6 +100,7 @@ WITH history AS NOT MATERIALIZED (
     ORDER BY count(*) DESC, 1 LIMIT {MAX_GROUPS}
 ), page AS (
     SELECT s.*, request.data -> 'args' AS args, request.data -> 'kwargs' AS kwargs,
+           coalesce(request.data ->> 'exact', '{{}}') AS exact,
            request.data -> 'recordArgs' IS NULL AS record_args,
            s.earlier_run IS NOT NULL OR EXISTS (
         SELECT FROM runs WHERE partition_id = :partition AND job_id = :own_job AND ON_DAYS(scheduled_at)
@@ -183,7 +188,7 @@ def _with_times(fields: dict[str, Any]) -> SimpleNamespace:
     times = {
         name: datetime.fromisoformat(text) for name, text in fields.items() if name.endswith("_at") and text
     }
-    return SimpleNamespace(**fields | times)
+    return SimpleNamespace(**from_text(fields) | times)
 
 
 def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> tuple[int, Counter[str]]:

@@ -7,7 +7,6 @@ is detected when the task ends.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -32,11 +31,13 @@ from tocsin.store.workflows import sql
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import ENDINGS, INPUTS, MESSAGES, REQUESTS, Event, Kind
 from tocsin.workflows.values.exact_json import from_text, with_text
+from tocsin.workflows.values.json_text import decode_json, output_json
 
 ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
+INBOX_BYTES = 64 * 1024 * 1024
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
 MESSAGE_DELAY = timedelta(seconds=2)  # longest wait of a sender for a workflow that is about to end
-ROW_SECONDS = 0.002
+ROW_SECONDS, BYTE_SECONDS = 0.002, 1e-6
 PAGE_EVENTS, PAGE_BYTES = 2000, 1024 * 1024  # of a history in one statement; the bytes are compressed ones
 
 
@@ -71,6 +72,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
     error: str | None = None  # error of a workflow that will be retried
     cancelled_rows: int = 0  # estimate of the runs that are cancelled with it, also those of children
     wait_state: str | None = None  # JSON of `Execution.wait_state`; None leaves the stored one
+    size: int = 0  # bytes of the events and the child runs
 
     @property
     def end(self) -> Event | None:
@@ -151,13 +153,16 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
         """Return the result of a successful workflow, or the details of its exception, as JSON."""
         data = self.end.data if self.end else {}
         name = next((name for name in ("result", "details") if name in data), None)
-        return None if name is None else json.dumps(data[name]).encode()
+        return None if name is None else output_json(data[name])
 
 
 def extra_seconds(workflow_tasks: Iterable[WorkflowTask | None]) -> float:
     """Return the time that a statement may take for the rows of these workflow tasks, also on a busy server."""
-    rows = (len(task.events) + len(task.child_runs) + task.cancelled_rows for task in workflow_tasks if task)
-    return sum(rows) * ROW_SECONDS
+    return sum(
+        (len(task.events) + len(task.child_runs) + task.cancelled_rows) * ROW_SECONDS
+        + task.size * BYTE_SECONDS
+        for task in filter(None, workflow_tasks)
+    )
 
 
 class HistoryRequest(Struct, frozen=True, kw_only=True):
@@ -180,9 +185,12 @@ class HistoryPage:
     queries: list[Event] = field(default_factory=list)
     hold: str | None = None  # `pause` or `cancel`, if the inbox has that request
     unreadable: str = ""  # error of the item before which a worker has cut the inbox
+    is_incomplete: bool = False  # a shared statement has left out large values
 
 
-async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryRequest]) -> list[HistoryPage]:
+async def read(
+    conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryRequest], *, is_shared: bool = False
+) -> list[HistoryPage]:
     """Read history and inbox of these workflows. The caller's leases exclude concurrent workflow tasks."""
     pages = [HistoryPage() for _ in requests]
     # Includes the last known event, so that the worker can check that it is still in the history.
@@ -194,6 +202,8 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
         "after": array(after),
         "events": PAGE_EVENTS,
         "bytes": PAGE_BYTES,
+        "inbox_bytes": INBOX_BYTES,
+        "is_shared": is_shared,
         "limits": array([ITEMS if request.with_inbox else 0 for request in requests]),
     }
     if any(request.after >= 0 for request in requests):
@@ -202,14 +212,17 @@ async def read(conn: psycopg.AsyncConnection[Any], requests: Sequence[HistoryReq
         ).fetchall():
             page = pages[n - 1]
             page.first, page.has_more = page.first or number, has_more
-            page.history.append(Event(kind=Kind(kind), at=at, data=from_json(from_text(data))))
-    for n, kind, item, at, data, retry_policy, cause, *run in await (
+            page.is_incomplete |= data is None
+            page.history.append(Event(kind=Kind(kind), at=at, data=from_json(from_text(data or {}))))
+    for n, is_left, kind, item, at, data, retry_policy, cause, *run in await (
         await conn.execute(days.bind(sql.INBOX), arguments)
     ).fetchall():
         page = pages[n - 1]
         if kind == "pause" or (kind == Kind.CANCEL and page.hold is None):
             page.hold = kind
-        if kind != "pause":
+        if is_left:
+            page.is_incomplete = is_shared
+        elif kind != "pause":
             fields = {"seq": int(item), **outcome_of(*run)} if run[0] is not None else from_text(data or {})
             fields |= cause or {}
             if retry_policy is not None and not is_unrepeatable(retry_policy):
@@ -226,7 +239,7 @@ def outcome_of(
     """Return the outcome of an activity or a child workflow as stored in the history."""
     text = _decode(output, output_type or "") if output else "null"
     try:
-        value, is_json = json.loads(text.removeprefix("\ufeff")), True
+        value, is_json = decode_json(text.removeprefix("\ufeff")), True
     except (ValueError, RecursionError):
         value, is_json = text, False
     if status == "succeeded":

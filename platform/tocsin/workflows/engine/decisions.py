@@ -43,12 +43,13 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.event_loop.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
 from tocsin.workflows.history.event_data import EventData, Outcome, from_json
-from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind
+from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind, json_size
 from tocsin.workflows.history.rules import CURRENT_RULES
 from tocsin.workflows.options import ActivityOptions, WorkflowOptions
 from tocsin.workflows.values import data
 from tocsin.workflows.values.added_fields import RecordClasses
-from tocsin.workflows.values.plain_json import json_size, observer
+from tocsin.workflows.values.contents import Contents
+from tocsin.workflows.values.plain_json import observer
 
 log = logging.getLogger(__name__)
 LOGGER_NAME = "tocsin.workflow"  # of `workflow.logger`
@@ -150,10 +151,10 @@ class Decisions(ABC):
     def _compares_values(self) -> bool:
         return not self._answers.is_live or bool(self._earlier_calls)
 
-    def _note_classes(self, value: Any) -> None:
+    def _note_classes(self, contents: Contents) -> None:
         """Keep the classes in a value that may be compared with a recorded one."""
         if self._compares_values:
-            self._classes.note(value)
+            self._classes.note(contents)
 
     def _note_input(self, value: T) -> T:
         """Return a decoded input, and keep the values of its fields for comparisons."""

@@ -57,7 +57,6 @@ from tocsin.workflows.history.events import (
 )
 from tocsin.workflows.history.rules import CURRENT_RULES, Rules, chapter_rules, rules_of_chapter
 from tocsin.workflows.values import data
-from tocsin.workflows.values.plain_json import json_size
 from tocsin.workflows.values.signatures import signature_of
 
 log = logging.getLogger(__name__)
@@ -371,7 +370,7 @@ class Execution(Decisions):
         if event.kind is Kind.CONTINUED:
             self.began_before, self.began = self.began, self.events
             self.chapter_bytes = 0
-        self.chapter_bytes += json_size(event.data)
+        self.chapter_bytes += event.size
 
     # Repairs; see `repair`.
 

@@ -11,19 +11,23 @@ earlier events are no longer needed. Each chapter has its `rules`.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, TypeVar, cast
 
+import msgspec
+
+from tocsin.json_body import VALUE_LIMIT
 from tocsin.workflows.history.event_data import EventData, from_json
 
 Fields = TypeVar("Fields", bound=Mapping[str, Any])
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
 WARN_BYTES = 20_000_000  # the same for the JSON of a chapter's events
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
-MAX_VALUE_BYTES = 4 * 1024 * 1024  # JSON of the arguments or the result in one event, before the codec
+MAX_VALUE_BYTES = VALUE_LIMIT  # JSON of the arguments or the result in one event, before the codec
 MAX_ITEM_BYTES = 256 * 1024  # JSON of an item of a stream
 # Reasons with which a parent cancels its activities and children. The database has the first two as well.
 BY_PARENT = PARENT_ENDED, GIVEN_UP, STOPPED = (
@@ -95,6 +99,14 @@ class Event:
     # Of a message or a repair in the inbox: the number of the input that would have ended the workflow too early.
     precedes: int = field(default=0, compare=False)
     arguments: dict[str, Any] | None = field(default=None, compare=False, repr=False)  # that are not recorded
+    _size: int = field(default=0, init=False, compare=False, repr=False)
+
+    @property
+    def size(self) -> int:
+        """Bytes of the data as JSON, measured once."""
+        if not self._size:
+            object.__setattr__(self, "_size", json_size(self.data))
+        return self._size
 
     def with_arguments(self) -> Event:
         """Return the request in the form that is executed: with its arguments, recorded or not."""
@@ -126,3 +138,11 @@ def deadline_in(chapter: Iterable[Event]) -> str | None:
     kinds = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)
     deadlines = [event.data.get("deadline") for event in chapter if event.kind in kinds]
     return deadlines[-1] if deadlines else None
+
+
+def json_size(value: Any) -> int:
+    """Return the number of bytes of a JSON value."""
+    try:
+        return len(msgspec.json.encode(value))
+    except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate
+        return len(json.dumps(value))

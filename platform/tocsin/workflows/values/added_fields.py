@@ -8,8 +8,8 @@ name the class of an object, so each class that the code has encoded is tried.
 from __future__ import annotations
 
 import dataclasses
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import MISSING, dataclass
@@ -18,9 +18,10 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from tocsin.workflows.values.declared import is_record
-from tocsin.workflows.values.plain_json import ATOMS, to_json
-from tocsin.workflows.values.round_trip import CLASS, VALUE, fields_of
+from tocsin.model.parameters import CLASS, VALUE
+from tocsin.workflows.values.contents import ATOMS, Contents
+from tocsin.workflows.values.declared import fields_of, is_record
+from tocsin.workflows.values.plain_json import to_json
 
 _TAGS = frozenset({CLASS, VALUE})
 
@@ -43,17 +44,18 @@ class RecordClasses:
     def __bool__(self) -> bool:
         return bool(self._fields)
 
-    def note(self, value: Any) -> None:
+    def note(self, contents: Contents) -> None:
         """Add the classes of a value and of all values in it."""
-        for record in _records_in(value):
-            if type(record) not in self._fields:
-                self._fields[type(record)] = _fields_of(type(record))
+        for cls in filter(is_record, contents.by_class):
+            if cls not in self._fields:
+                self._fields[cls] = _fields_of(cls)
 
     def note_input(self, value: Any) -> None:
         """Add the values of the fields in a decoded input."""
-        for record in _records_in(value):
-            for name, field_value in fields_of(record).items():
-                self._inputs[name].append(field_value)
+        for cls, parts in () if type(value) in ATOMS else Contents(value).by_class.items():
+            for record in parts if is_record(cls) else ():
+                for name, field_value in fields_of(record).items():
+                    self._inputs[name].append(field_value)
 
     def forget_inputs(self) -> None:
         """Free the values of the inputs."""
@@ -113,23 +115,6 @@ class RecordClasses:
             ):
                 return True
         return False
-
-
-def _records_in(value: Any) -> Iterator[Any]:
-    """Yield the dataclasses and models among a value and all values in it."""
-    stack, visited = [value], set()
-    while stack:
-        value = stack.pop()
-        if type(value) in ATOMS or id(value) in visited:
-            continue
-        visited.add(id(value))
-        if isinstance(value, dict):
-            stack += value.values()
-        elif isinstance(value, list | tuple | set | frozenset | deque):
-            stack += value
-        elif is_record(type(value)):
-            stack += fields_of(value).values()
-            yield value
 
 
 def _fields_of(cls: Any) -> list[_Field]:

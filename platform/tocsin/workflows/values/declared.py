@@ -23,14 +23,15 @@ import pydantic
 from pydantic import BaseModel, ConfigDict, PydanticUserError, StringConstraints, TypeAdapter
 
 from tocsin.workflows.history.rules import chapter_rules
+from tocsin.workflows.values.contents import ATOMS, MAX_CACHED
 from tocsin.workflows.values.generics import generic_origin, implied_by, substituted, substituted_fields
-from tocsin.workflows.values.plain_json import ATOMS, sort_key
+from tocsin.workflows.values.plain_json import objects_in, sort_key
 
-MAX_CACHED = 4096
 _DATETIMES = (pydantic.AwareDatetime, pydantic.PastDatetime, pydantic.FutureDatetime)
 _QUALIFIERS = ("Required", "NotRequired", "ReadOnly", "Final")
 _ABSTRACT = (abc.MutableMapping, abc.Mapping, abc.MutableSet, abc.Set)
 _SEQUENCES = (list, tuple, deque)
+_ACTIVE_SCHEMAS = ("function", "call", "set", "frozenset")
 
 
 class Declared:
@@ -58,6 +59,26 @@ class Declared:
             return TypeAdapter(annotation, config=ConfigDict(coerce_numbers_to_str=True))
         except PydanticUserError:  # models have their own configuration
             return TypeAdapter(annotation)
+
+    @cached_property
+    def has_parts(self) -> bool:
+        """Whether a record or a container is declared."""
+        return any(_kind(cls) != "scalar" for cls in self.alternatives)
+
+    @cached_property
+    def schemas(self) -> list[dict[str, Any]]:
+        """The pydantic schema, and all schemas in it."""
+        return [part for part in objects_in(self.adapter.core_schema) if isinstance(part, dict)]
+
+    @cached_property
+    def is_inert(self) -> bool:
+        """Whether validation calls no code of the application and creates no sets."""
+        return not any(
+            part.get("post_init")
+            or part.get("custom_init")
+            or str(part.get("type")).startswith(_ACTIVE_SCHEMAS)
+            for part in self.schemas
+        )
 
     @cached_property
     def literal_numbers(self) -> dict[str, int]:
@@ -164,6 +185,10 @@ class Shape:
     def part(self, key: Any) -> Declared:
         """Return the declaration of the part with this name, key or index."""
         return self.named.get(key, self.unnamed)
+
+    def is_json_field(self, name: str) -> bool:
+        """Return whether this field is written as a JSON text."""
+        return name in self.json_fields and chapter_rules.get().writes_json_fields
 
 
 def shape_of(declared: Declared, actual: type) -> Shape | None:
@@ -286,3 +311,20 @@ def _has_constant_default(field: Any) -> bool:
     """Return whether the reader would find the same default. The tag of a union's member is always written."""
     is_tag = get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
     return not (field.is_required() or is_tag) and field.default_factory in (None, list, dict, set)
+
+
+def shape_for(value: Any, declared: Declared) -> Shape | None:
+    """Return the shape of a value that is sent; None if the value is converted."""
+    shape = shape_of(declared, type(value))
+    if shape is None and isinstance(value, BaseModel) and chapter_rules.get().infers_type_arguments:
+        return shape_of(declared, declared.parametrized(value))
+    return shape
+
+
+def fields_of(record: Any) -> dict[str, Any]:
+    """Return the fields of a model or a dataclass by name."""
+    if isinstance(record, BaseModel):
+        values = vars(record)
+        fields = {name: values[name] for name in record.__pydantic_fields__ if name in values}
+        return fields | record.__pydantic_extra__ if record.__pydantic_extra__ else fields
+    return {field.name: getattr(record, field.name, None) for field in dataclasses.fields(record)}

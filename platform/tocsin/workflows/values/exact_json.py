@@ -2,9 +2,9 @@
 
 PostgreSQL sorts the keys of an object, turns `1e22` into an integer and cannot store NUL. A workflow that loops over
 an object from its history could then decide differently than before the object was stored. If jsonb would change a
-document, the document therefore also contains its original text, under EXACT. Releases and queries that do not know
-this key read the other keys as before. The body or arguments of a job's task have their own columns, since older
-releases refuse tasks with unknown keys.
+field, the document therefore also contains that field's original text, under EXACT. A long value is stored only in
+this text, so PostgreSQL builds no tree of it. The body or arguments of a job's task have their own columns, since
+older releases refuse tasks with unknown keys.
 """
 
 from __future__ import annotations
@@ -14,8 +14,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from tocsin.model.tasks.task_kinds import TASK_KINDS, kinds_that
+from tocsin.workflows.history.events import json_size
+from tocsin.workflows.values.json_text import LARGE_BYTES, decode_json, encode_json
 
 EXACT = "exact"
+OMITTED = "tocsin/omitted"  # key of the placeholder for a large value that was not read
+TEXT_ONLY_BYTES = 2000  # PostgreSQL begins to compress a row at this size
+OUTLINE_BYTES = 4000  # of a field in the outline of a task
+_VALUES = frozenset({"args", "kwargs", "result", "value"})  # no statement reads inside them
 _EXACT_HEADER = "tocsin-exact"  # of a workflow's Celery task, because older releases accept any header
 _OF_WORKFLOWS, _ARGUMENTS = ("activity", "workflow"), ("args", "kwargs")
 _WITH_ARGUMENTS = kinds_that(lambda kind: kind.has_arguments)
@@ -24,17 +30,22 @@ _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb retu
 
 
 def with_text(document: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the document for a jsonb column, with its text if jsonb would change one of its values."""
-    if all(map(_is_kept, document.values())):
-        return document
-    return {**document, EXACT: json.dumps(document)}
+    """Return the document for a jsonb column, with the text of the fields that are long or would change."""
+    fields, texts = dict(document), []
+    for name, value in document.items():
+        if name in _VALUES and value and len(text := encode_json(value)) > TEXT_ONLY_BYTES:
+            del fields[name]
+            texts.append(b'"%b":%b' % (name.encode(), text))
+        elif not _is_kept(value):
+            texts.append(encode_json({name: value})[1:-1])
+    return fields | {EXACT: (b"{%b}" % b",".join(texts)).decode()} if texts else document
 
 
 def from_text(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document as it was before `with_text`. Keys added later are kept."""
     if EXACT not in document:
         return document
-    restored = {**document, **json.loads(document[EXACT])}
+    restored = {**document, **decode_json(document[EXACT])}
     del restored[EXACT]
     return restored
 
@@ -45,10 +56,30 @@ def task_with_text(task: dict[str, Any]) -> dict[str, Any]:
         headers = {**task["celery"].get("headers", {}), _EXACT_HEADER: json.dumps(body)}
         return {"celery": {**task["celery"], "headers": headers}}
     return {
-        kind: {**fields, **with_text({name: fields[name] for name in _ARGUMENTS if name in fields})}
+        kind: {
+            **_without_arguments(fields),
+            **with_text({name: fields[name] for name in _ARGUMENTS if name in fields}),
+        }
         if kind in _OF_WORKFLOWS
         else fields
         for kind, fields in task.items()
+    }
+
+
+def _without_arguments(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if name not in _ARGUMENTS}
+
+
+def outline_of(task: dict[str, Any]) -> dict[str, Any] | None:
+    """Return a task with large arguments without these and other long fields; None for any other task."""
+    ((kind, fields),) = task.items()
+    if kind not in (*_OF_WORKFLOWS, *_WITH_ARGUMENTS) or json_size(fields) <= LARGE_BYTES:
+        return None
+    others = _without_arguments(fields).items()
+    return {
+        kind: {
+            name: part for name, part in others if kind in _OF_WORKFLOWS or json_size(part) <= OUTLINE_BYTES
+        }
     }
 
 

@@ -11,30 +11,31 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
-import msgspec
 from pydantic import BaseModel, TypeAdapter
 from pydantic_core import to_jsonable_python
 
 from tocsin.config.variables import read_variable
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history.rules import chapter_rules
+from tocsin.workflows.values.contents import ATOMS, JSON_CLASSES, Contents
+from tocsin.workflows.values.json_text import exact_text
 
 # Receives the values that the code of a workflow encodes; see `added_fields`.
-observer: ContextVar[Callable[[Any], None] | None] = ContextVar("tocsin_encoded", default=None)
-ATOMS = frozenset({str, int, float, bool, type(None)})
+observer: ContextVar[Callable[[Contents], None] | None] = ContextVar("tocsin_encoded", default=None)
 
 
-def to_json(value: Any) -> Any:
+def to_json(value: Any, contents: Contents | None = None) -> Any:
     """Return what `to_lossy_json` does, but also raise NotJsonError if a part would be lost."""
     if is_simple(value):
         return value
-    plain = to_lossy_json(value)
-    if reason := loss(value, plain):
+    contents = contents or Contents(value)
+    plain = to_lossy_json(value, contents)
+    if contents.may_lose_parts and (reason := loss(value, plain)):
         raise NotJsonError(f"{quoted(value)} is not valid JSON: {reason}")
     return plain
 
 
-def to_lossy_json(value: Any, exclude: Any = None) -> Any:
+def to_lossy_json(value: Any, contents: Contents, exclude: Any = None) -> Any:
     """Return a value as plain JSON that shares no objects with it, without the parts in pydantic's `exclude`.
 
     Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
@@ -42,12 +43,12 @@ def to_lossy_json(value: Any, exclude: Any = None) -> Any:
     """
     if is_simple(value):
         return value
-    if type(value) in (list, tuple) and all(map(is_simple, value)):
-        return list(value)
     if observe := observer.get():
-        observe(value)
+        observe(contents)
     try:
-        plain = to_jsonable_python(_sorted(value), exclude=exclude)
+        plain = to_jsonable_python(_sorted(value) if contents.has(set, frozenset) else value, exclude=exclude)
+        if exact_text(plain, contents if contents.by_class.keys() <= JSON_CLASSES else None):
+            return plain
         text = json.dumps(plain, ensure_ascii=False, allow_nan=False)
         text.encode()
     except ValueError as error:
@@ -64,6 +65,8 @@ def fresh(value: Any) -> Any:
     """Return a copy of plain JSON."""
     if type(value) in ATOMS:
         return value
+    with suppress(ValueError):  # deeper than pydantic allows, or a key has half of a character
+        return to_jsonable_python(value)
     if isinstance(value, dict):
         return {key: fresh(part) for key, part in value.items()}
     return [fresh(part) for part in value] if isinstance(value, list | tuple) else value
@@ -160,11 +163,3 @@ def field_values(value: Any) -> list[Any] | None:
     if dataclasses.is_dataclass(value):
         return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
     return None
-
-
-def json_size(value: Any) -> int:
-    """Return the number of bytes of a JSON value."""
-    try:
-        return len(msgspec.json.encode(value))
-    except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate
-        return len(json.dumps(value))
