@@ -128,7 +128,7 @@ async def test_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots(
 @on_a_loop
 async def test_next_batch_is_claimed_while_the_previous_one_starts() -> None:
     size = 10 * STARTS_PER_ITERATION
-    scene, claimed_at_start = Scene(slots=2 * size, claim_batch=size), {}
+    scene, claimed_at_start = Scene(slots=4 * size, claim_batch=size), {}  # one target gets only a part
 
     def record(attempt: Attempt) -> Outcome:
         claimed_at_start[attempt.key] = scene.observer.counters.claimed
