@@ -68,7 +68,9 @@ def combinations(annotation, values, dice):
         yield dice.choice([Any, list[dict[str, Any]]]), [{"part": item} for item in items]
 
 
-@pytest.mark.parametrize("count", [1000, pytest.param(100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "count", [pytest.param(6000, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.long)]
+)
 def test_values_have_the_form_or_the_refusal_of_release_0_5(old_data, count):
     counts, dice = Counter(), random.Random(count)
 
