@@ -40,7 +40,9 @@ def _of(module: Any, names: str, prefix: str = "") -> dict[str, Any]:
 _CLIENT = _of(client, "Client Run WorkflowRun job declared start_message")
 _ERRORS = _of(client, " ".join(name for name in client.__all__ if name.endswith("Error")))
 _INTERNAL = {
-    f"{kind}.{field}" for kind in ("Workflow", "Activity") for field in ("options", "decimals", "module")
+    f"{kind}.{field}"
+    for kind in ("Workflow", "Activity")
+    for field in ("options", "decimals", "module", "needs_object")
 }
 _IMPORTS = {
     "Tests of workflows": [
@@ -49,7 +51,7 @@ _IMPORTS = {
 }
 SECTIONS = {
     "Client": _CLIENT,
-    "Workflows": _of(tocsin, "workflow activity durable")
+    "Workflows": _of(tocsin, "workflow activity durable Worker")
     | _of(definitions, "Workflow Activity")
     | _of(decorators, "WorkflowInfo WorkflowHandle")
     | _of(tocsin, "ChildHandle")
@@ -59,7 +61,9 @@ SECTIONS = {
     "Celery": _of(tocsin_tasks, "delay track", "tocsin_track."),
     "Signatures and tables": _of(signature, " ".join(signature.__all__), "signature.")
     | _of(transactions, "create_tables", "transactions."),
-    "Errors": _ERRORS | _of(errors, "ActivityError PermanentError CodecError DeterminismError OutsideError"),
+    "Errors": _ERRORS
+    | _of(errors, "ActivityError PermanentError CodecError DeterminismError OutsideError")
+    | _of(tocsin, "WorkerError"),
     "Results": _of(
         client,
         " ".join(name for name in client.__all__ if name not in _CLIENT | _ERRORS and "Async" not in name),

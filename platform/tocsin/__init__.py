@@ -15,12 +15,14 @@ if TYPE_CHECKING:
     from tocsin.client import AsyncClient as AsyncClient
     from tocsin.client import Client as Client
     from tocsin.client import job as job
+    from tocsin.errors import WorkerError as WorkerError
     from tocsin.workflows.canvas import durable as durable
     from tocsin.workflows.children import ChildHandle as ChildHandle
     from tocsin.workflows.decorators import activity as activity
     from tocsin.workflows.decorators import workflow as workflow
     from tocsin.workflows.errors import ActivityError as ActivityError
     from tocsin.workflows.errors import PermanentError as PermanentError
+    from tocsin_tasks.worker import Worker as Worker
 
 __version__ = "0.6.0"
 
@@ -52,4 +54,12 @@ def __getattr__(name: str) -> Any:
         from tocsin.workflows.canvas import durable
 
         return durable
+    if name == "Worker":
+        from tocsin_tasks.worker import Worker
+
+        return Worker
+    if name == "WorkerError":
+        from tocsin.errors import WorkerError
+
+        return WorkerError
     raise AttributeError(f"module 'tocsin' has no attribute {name!r}")

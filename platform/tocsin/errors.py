@@ -98,6 +98,10 @@ class InvalidError(TocsinError):
         self.problems = problems
 
 
+class WorkerError(TocsinError):
+    """Failure of a `Worker` to start or to continue."""
+
+
 class ShardUnavailableError(TocsinError):
     """Postgres shard of the requested partition that cannot be reached."""
 

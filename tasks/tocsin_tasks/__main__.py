@@ -9,7 +9,7 @@ from tocsin.config.settings import load
 from tocsin.errors import InvalidError
 from tocsin.model.status import Tier
 from tocsin.telemetry import logs
-from tocsin_tasks.worker import run
+from tocsin_tasks.process import run
 from tocsin_tasks.workflows import hash_seed
 
 

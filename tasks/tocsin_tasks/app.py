@@ -12,6 +12,8 @@ acked when its claim is committed, or returned within `message_hold`, so only a 
 
 from __future__ import annotations
 
+import asyncio
+import gc
 import logging
 import os
 import socket
@@ -31,6 +33,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import ACTIVITY, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
+from tocsin.workflows.catalog import Catalog
 from tocsin_tasks import open_files, runners
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
     from tocsin_tasks.execution.executor import Executor
     from tocsin_tasks.messages.strategy import Delivery
 
+GC_OBJECTS = 50_000  # new objects that trigger a garbage collection; Python's default is 700
 RESTORE_SECONDS = 2.0  # interval of checks for messages of dead workers
 logger = logging.getLogger(__name__)
 
@@ -66,6 +70,22 @@ class TocsinApp(OwnBrokerApp):
     executor: Executor | None = None
     engine: Engine | None = None
     beat: BeatProcess | None = None  # the `celery beat` that contains this worker
+    host_loop: asyncio.AbstractEventLoop | None = None  # of the application that contains this worker
+    catalog: Catalog
+    exit_code: int | None = None  # set when the worker must stop
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether the process is a program of the team."""
+        return self.beat is not None or self.host_loop is not None
+
+    def stop(self, exit_code: int = 0) -> None:
+        """Make the consumer stop after its current poll; any thread."""
+        self.exit_code = self.exit_code or exit_code
+
+    def liveness_problems(self) -> list[str]:
+        """Return the faults that only a restart repairs."""
+        return self.executor.liveness_problems() if self.executor is not None else []
 
     def declare(self, connection: Any) -> None:
         """Declare the queues that this worker consumes, on an open kombu connection."""
@@ -95,7 +115,7 @@ class TocsinApp(OwnBrokerApp):
             from tocsin_tasks.workflows import pinning
 
             with suppress(ShardUnavailableError):
-                pinning.register(self.settings, pinning.registration_of(self.settings))
+                pinning.register(self.settings, pinning.registration_of(self.settings, self.catalog))
 
     def start_executor(self, queues: Sequence[str]) -> None:
         """Start the thread that executes runs; `queues` are those that this worker consumes."""
@@ -110,9 +130,15 @@ class TocsinApp(OwnBrokerApp):
             acks=self.acks,
             counters=self.counters,
             queues=queues,
-            slot_groups=partial(runners.slot_groups, engine=self.engine, beat=self.beat),
+            slot_groups=partial(
+                runners.slot_groups, engine=self.engine, beat=self.beat, host_loop=self.host_loop
+            ),
+            catalog=self.catalog,
+            request_stop=self.stop,
         )
         self.executor.start()
+        if self.host_loop is None:
+            _tune_garbage_collection()
 
     def open_engine(self) -> None:
         """Connect to the container engine if it is configured. Raises InvalidError when it does not respond."""
@@ -137,32 +163,55 @@ class TocsinApp(OwnBrokerApp):
 
 
 def make_app(
-    settings: Settings, tiers: Sequence[Tier] = tuple(Tier), beat: BeatProcess | None = None
+    settings: Settings,
+    tiers: Sequence[Tier] = tuple(Tier),
+    beat: BeatProcess | None = None,
+    catalog: Catalog | None = None,
 ) -> TocsinApp:
     """Return the app for these settings and tiers; it does not connect yet."""
+    catalog = catalog or Catalog()
+    if catalog.is_listed:
+        settings = settings.model_copy(update={"workflows": runners.CANVAS_MODULE})
     settings = open_files.fit_slots(settings)
     only_canvas = bool(settings.celery_app) and not settings.workflow_modules and beat is None
     if only_canvas:
         settings = settings.model_copy(update={"workflows": runners.CANVAS_MODULE, "release": ""})
     kinds = [kind for kind in slot_counts(settings) if not (only_canvas and kind == ACTIVITY)]
+    if catalog.is_listed:
+        kinds = [ACTIVITY] if catalog.has_only_activities else [WORKFLOW, ACTIVITY]
     runners.prepare(settings)
     names = consumed(tiers, settings.pool_names, settings.queue_spread, kinds)
     if settings.release and ACTIVITY in kinds:
         pools = [release_pool(pool, settings.release) for pool in settings.pool_names]
-        names += consumed(tiers, pools, settings.queue_spread, (WORKFLOW, ACTIVITY))
+        names += consumed(
+            tiers, pools, settings.queue_spread, [kind for kind in kinds if kind in (WORKFLOW, ACTIVITY)]
+        )
     if beat is None:  # otherwise its node has warned
         topology.warn_if_unverified(settings)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
-    app.beat, app.tiers = beat, tiers
+    app.beat, app.tiers, app.catalog = beat, tiers, catalog
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))
     app.steps["worker"].add(ExecutorStep)
     for kind in TASK_KINDS:
         app.task(
-            name=f"{TASK_PREFIX}{kind}", Strategy="tocsin_tasks.messages.strategy:strategy", acks_late=True
+            name=f"{TASK_PREFIX}{kind}",
+            Strategy="tocsin_tasks.messages.strategy:strategy",
+            acks_late=True,
+            shared=False,
         )(_run)
     return app
+
+
+def _tune_garbage_collection() -> None:
+    """Exclude existing objects from garbage collection, and collect less often.
+
+    A worker creates thousands of short-lived objects per run, nearly all of which are freed by reference counting.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(GC_OBJECTS)
 
 
 def _run(*_: object) -> None:

@@ -1,8 +1,7 @@
 """Sender: a worker of tocsin in a thread of `celery beat`, which sends the team's tasks.
 
 The process has the team's app, so each task is sent from where celery beat would send it: with the app's connections,
-log handlers and whatever its handlers of `beat_init` have set up. The worker is not visible in the team's monitoring:
-it sends no events, takes no remote control commands, and does not call the team's handlers of worker signals.
+log handlers and whatever its handlers of `beat_init` have set up.
 
 A worker that ends is started again. Workflows need `tocsin worker`: their process has a hash seed of its own.
 """
@@ -10,26 +9,19 @@ A worker that ends is started again. Workflows need `tocsin worker`: their proce
 from __future__ import annotations
 
 import logging
+import os
+import signal
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from contextvars import copy_context
-from typing import Any
 
-from celery import Celery, signals
-from celery.concurrency.base import BasePool
-from celery.worker import WorkController, state
-from kombu.asynchronous import set_event_loop
-from prometheus_client import REGISTRY
+from celery import Celery
 
 from tocsin.config.settings import Settings
 from tocsin.errors import InvalidError
 from tocsin.telemetry.liveness import WatchedThread
-from tocsin.telemetry.metrics import announce
 from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.celery_tasks.runner import BeatProcess
-from tocsin_tasks.collector import WorkerMetrics
-from tocsin_tasks.worker import log_ready, readiness_problems
+from tocsin_tasks.worker import Worker
 
 log = logging.getLogger(__name__)
 _PAUSE = 1.0  # seconds before a worker that ended is started again
@@ -45,7 +37,7 @@ class Sender:
         self._team_app = team_app
         self._beat: BeatProcess | None = None
         self._app: TocsinApp | None = None
-        self._worker: WorkController | None = None
+        self._worker: Worker | None = None
         self._ended = "the sender has not started yet"
         self._stopping = threading.Event()
         self._thread = WatchedThread(target=self._run, name="sender", daemon=True)
@@ -61,25 +53,19 @@ class Sender:
     def stop(self, timeout: float) -> None:
         """Send the claimed tasks and end; runs that take longer than `timeout` seconds are aborted."""
         self._stopping.set()
-        if not self._thread.is_alive():
-            return
-        state.should_stop = 0
-        if (hub := getattr(self._worker, "hub", None)) is not None:
-            hub.call_soon(lambda: None)  # ends the poll, after which the flag is read
-        self._thread.join(timeout)
-        if self._thread.is_alive() and self._app is not None:
-            self._app.abort_drain()
-            self._thread.join(_CLOSE)
+        for drain, seconds in ((True, timeout), (False, _CLOSE)):
+            if (worker := self._worker) is not None:
+                worker.stop(drain=drain)
+            if self._thread.is_alive():
+                self._thread.join(seconds)
 
     def liveness_problems(self) -> list[str]:
         """Return the faults that only a restart of the process repairs."""
-        executor = self._app.executor if self._app is not None else None
-        return executor.liveness_problems() if executor is not None and not self._stopping.is_set() else []
+        return app.liveness_problems() if (app := self._app) and not self._stopping.is_set() else []
 
     def readiness_problems(self) -> list[str]:
         """Return why no task can be sent."""
-        app, worker = self._app, self._worker
-        return readiness_problems(worker, app) if app is not None and worker is not None else [self._ended]
+        return worker.problems() if (worker := self._worker) else [self._ended]
 
     def _run(self) -> None:
         while not self._stopping.is_set():
@@ -99,53 +85,10 @@ class Sender:
     def _work(self) -> int:
         """Run one worker until it ends; return its exit code."""
         app = make_app(self._settings, beat=self._beat)
-        app.conf.worker_enable_remote_control = False
         app.open_engine()
-        set_event_loop(None)  # the one of a worker that ended is closed
-        with _without_handlers(signals.worker_init), _without_handlers(signals.import_modules):
-            worker = _Worker(
-                app=app,
-                hostname=f"tocsin@{app.worker_id}",
-                pool=_Pool,
-                concurrency=1,
-                loglevel="INFO",
-                ready_callback=lambda _consumer: log_ready(app),
-                task_events=False,
-                without_gossip=True,
-                without_mingle=True,
-                without_heartbeat=True,
-            )
-        metrics = WorkerMetrics(app)
-        if self._settings.metrics:
-            announce("worker")
-            REGISTRY.register(metrics)
-        self._app, self._worker = app, worker
-        try:
-            worker.start()
-        finally:
-            with suppress(KeyError):  # not registered
-                REGISTRY.unregister(metrics)
-        return int(worker.exitcode or 0)
-
-
-class _Worker(WorkController):  # type: ignore[misc]
-    """Celery's worker without the signal `worker_shutdown`."""
-
-    def _send_worker_shutdown(self) -> None:
-        """The team's handlers are for its own workers."""
-
-
-class _Pool(BasePool):  # type: ignore[misc]
-    """Pool that runs nothing, as the executor does; the solo pool would send `worker_process_init`."""
-
-    task_join_will_block = False
-
-
-@contextmanager
-def _without_handlers(signal: Any) -> Iterator[None]:
-    """Call no handler of this signal: the team's are for its own workers, and may start servers or send tasks."""
-    handlers, signal.receivers = signal.receivers, []
-    try:
-        yield
-    finally:
-        signal.receivers = handlers
+        self._app, self._worker = app, Worker()
+        exit_code = 0 if self._stopping.is_set() else self._worker._serve(app)
+        if not exit_code and not self._stopping.is_set():  # an operator has drained the worker
+            self._stopping.set()
+            os.kill(os.getpid(), signal.SIGTERM)
+        return exit_code

@@ -5,6 +5,7 @@ Modules that only some workers need are imported in the functions. `model/tasks/
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from tocsin.config.settings import Settings
@@ -56,12 +57,15 @@ def open_engine(settings: Settings, worker_id: str) -> tuple[Engine | None, str]
 
 
 def slot_groups(
-    worker: WorkerContext, engine: Engine | None, beat: BeatProcess | None
+    worker: WorkerContext,
+    engine: Engine | None,
+    beat: BeatProcess | None,
+    host_loop: asyncio.AbstractEventLoop | None,
 ) -> dict[str, SlotGroup]:
     """Return the groups by kind with separate slots; all other kinds share the group of the empty kind.
 
     A job can be edited to another kind while its run is queued, so the groups of jobs get all runners.
-    `beat`: see CeleryRunner.
+    `beat`: see CeleryRunner. `host_loop`: see ActivityRunner.
     """
     settings = worker.settings
     limits = dict.fromkeys(("http", "celery", "notice"), settings.slots_per_target)
@@ -100,12 +104,15 @@ def slot_groups(
 
         runners[KUBERNETES] = KubernetesRunner(settings)
     if WORKFLOW in slots:
-        from tocsin_tasks.workflows.activities import ActivityRunner, needs_thread
+        from tocsin_tasks.workflows.activities import ActivityRunner
         from tocsin_tasks.workflows.runner import WorkflowRunner
 
-        runners[ACTIVITY] = activities = ActivityRunner(settings)
+        runners[ACTIVITY] = activities = ActivityRunner(settings, worker.catalog, host_loop)
         admission = ActivityAdmission(
-            settings.activity_slots, settings.workflow_slots, worker.queues_of(ACTIVITY), needs_thread
+            settings.activity_slots,
+            settings.workflow_slots,
+            worker.queues_of(ACTIVITY),
+            activities.needs_thread,
         )
         groups[ACTIVITY] = SlotGroup(worker, ACTIVITY, Attempts(admission), {ACTIVITY: activities})
         runners[WORKFLOW] = WorkflowRunner(groups[ACTIVITY], activities.journals, activities.values)

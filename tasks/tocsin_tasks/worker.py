@@ -1,80 +1,165 @@
-"""Worker process: `tocsin worker` and `python -m tocsin_tasks`.
+"""The worker, which applications start as `tocsin.Worker`. `process` and `beat_worker` call its `_serve`.
 
-Celery's worker runs in this process with an unused solo pool: the executor's thread does the work. The first SIGTERM
-or SIGINT stops consuming and drains; the second one aborts the remaining runs, so that other workers continue them
-immediately; the third one ends the process, and the leases of its runs expire. When the worker consumes, it logs
-`worker_ready`.
+The consumer has a thread, and so have the executor, the workflows and the activities. Leases therefore do not depend
+on the application's event loop, which only runs the functions of async activities.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-import os
-import sys
-from collections.abc import Sequence
-from functools import partial
+import threading
+from collections.abc import Iterable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from difflib import get_close_matches
 from importlib import import_module
-from typing import Any
+from typing import Any, Self
 
-from celery.worker import state
 from prometheus_client import REGISTRY
 
-from tocsin.config.settings import Settings, parse_address
-from tocsin.errors import InvalidError
+from tocsin.config.settings import Settings, load
+from tocsin.errors import InvalidError, WorkerError
 from tocsin.model.status import Tier
-from tocsin.runtime.stop_signals import on_stop_signal
-from tocsin.telemetry import endpoint, logs
+from tocsin.telemetry import logs
 from tocsin.telemetry.metrics import announce
-from tocsin_tasks.app import TocsinApp, UnusedPool, make_app
+from tocsin.workflows.catalog import Catalog
+from tocsin.workflows.definitions import Workflow
+from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.collector import WorkerMetrics
+from tocsin_tasks.controller import create_controller
 
 logger = logging.getLogger(__name__)
-NO_ENGINE = 69  # exit code when the container engine cannot be reached (EX_UNAVAILABLE)
+START_SECONDS = 60.0
 
 
-def run(settings: Settings, tiers: Sequence[Tier] = tuple(Tier)) -> int:
-    """Run the worker until it is stopped; return the exit code of the process."""
-    import_module("httpx")  # otherwise the first HTTP runs would wait for the import
-    app = make_app(settings, tiers)
-    try:
+class Worker:
+    """Worker inside your own program. Use it with `async with`, or await `run()`.
+
+    - `workflows`: functions with `@workflow`.
+    - `activities`: functions with `@activity`, and objects whose methods have it. Without both lists, the worker
+      executes what `tocsin worker` would.
+    - `tiers`: tiers whose runs it executes; by default all.
+    - `settings`: `pools="shop"` replaces the variable `TOCSIN_POOLS`, and likewise for other settings.
+
+    Raises TypeError or ValueError for an invalid argument.
+    """
+
+    def __init__(
+        self,
+        *,
+        workflows: Iterable[Workflow[..., Any]] = (),
+        activities: Iterable[object] = (),
+        tiers: Iterable[str] = (),
+        **settings: Any,
+    ) -> None:
+        for name in settings.keys() - Settings.model_fields.keys():
+            similar = get_close_matches(name, Settings.model_fields, n=1)
+            fix = f"Did you mean {similar[0]}?" if similar else "`tocsin help settings` lists the settings."
+            raise TypeError(f"Unknown setting {name!r}. {fix}")
+        self._catalog, self._settings = Catalog(workflows, activities), settings
+        self._tiers = tuple(map(Tier, tiers)) or tuple(Tier)
+        self._app: TocsinApp | None = None
+        self._controller: Any = None
+        self._is_stopped = False
+        self._ready: Future[None] = Future()
+        self._ended: asyncio.Future[None] | None = None
+
+    async def __aenter__(self) -> Self:
+        """Start, and return when the worker takes runs. Raises WorkerError."""
+        if self._ended is not None:
+            raise WorkerError("this worker has been started before: create a new one")
+        ended: Future[None] = Future()
+        self._ended, ready = asyncio.wrap_future(ended), asyncio.wrap_future(self._ready)
+        loop = asyncio.get_running_loop()
+        threading.Thread(target=self._work, args=(loop, ended), name="tocsin-worker", daemon=True).start()
+        try:
+            await asyncio.wait(
+                [ready, self._ended], timeout=START_SECONDS, return_when=asyncio.FIRST_COMPLETED
+            )
+            if self._ended.done():
+                self._ended.result()
+            elif not ready.done():
+                raise WorkerError(f"no start within {START_SECONDS:g} s: {'; '.join(self.problems())}")
+        except BaseException:
+            self.stop(drain=False)
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Drain; a cancellation aborts the remaining runs. Raises WorkerError if the worker has failed."""
+        assert self._ended is not None
+        self.stop()
+        try:
+            await asyncio.shield(self._ended)
+        except asyncio.CancelledError:
+            self.stop(drain=False)
+            raise
+
+    async def run(self) -> None:
+        """Work until `stop` is called or this call is cancelled, and then drain. Raises WorkerError."""
+        async with self:
+            assert self._ended is not None
+            await asyncio.wait([self._ended])
+
+    def stop(self, *, drain: bool = True) -> None:
+        """Ask the worker to end, from any thread. Without `drain`, it interrupts its running activities."""
+        self._is_stopped = True
+        if (app := self._app) is not None:
+            app.stop()
+            if not drain:
+                app.abort_drain()
+
+    def problems(self) -> list[str]:
+        """Return why the worker cannot take runs now, for a health check; empty if it can."""
+        if self._app is None:
+            return ["the worker has ended" if self._is_stopped else "the worker has not started yet"]
+        return readiness_problems(self._controller, self._app)
+
+    def _work(self, loop: asyncio.AbstractEventLoop, ended: Future[None]) -> None:
+        """Run the worker of an application; `loop` is that of its async activities."""
+        try:
+            from tocsin_tasks import start_checks  # only this kind of worker needs its dependencies
+
+            app = make_app(load(**self._settings), self._tiers, catalog=self._catalog)
+            app.host_loop = loop
+            start_checks.check(app)
+            if self._serve(app):
+                raise WorkerError("the worker has failed; its log has the cause")
+        except InvalidError as error:
+            ended.set_exception(WorkerError(str(error)))
+        except BaseException as error:
+            ended.set_exception(error)
+        else:
+            ended.set_result(None)
+
+    def _serve(self, app: TocsinApp) -> int:
+        """Consume in this thread until the worker has drained; return an exit code. Raises InvalidError."""
+        import_module("httpx")  # otherwise the first HTTP runs would wait for the import
         app.open_engine()
-    except InvalidError as error:
-        print(error, file=sys.stderr)  # noqa: T201
-        return NO_ENGINE
-    app.join_release()
-    worker = app.WorkController(
-        # Unique, because Celery's events and remote control identify a worker by its name.
-        hostname=f"tocsin@{app.worker_id}",
-        pool=UnusedPool,
-        concurrency=1,
-        loglevel="INFO",
-        ready_callback=lambda _consumer: log_ready(app, tiers),
-        task_events=True,
-        without_gossip=True,
-        without_mingle=True,
-        without_heartbeat=False,
-    )
-    on_stop_signal(partial(_stop, worker, app))
-    _serve_metrics(worker, app)
-    if settings.outbox_url:
-        from tocsin_tasks.workflows import outbox_relay
+        app.join_release()
+        self._controller = create_controller(app, lambda: self._report_ready(app))
+        with ExitStack() as stack:
+            if app.settings.metrics:
+                announce("worker")
+            with suppress(ValueError):  # another worker of this process has these metrics
+                REGISTRY.register(metrics := WorkerMetrics(app))
+                stack.callback(REGISTRY.unregister, metrics)
+            if app.settings.outbox_url and app.beat is None:
+                from tocsin_tasks.workflows import outbox_relay
 
-        outbox_relay.start(settings)
-    worker.start()
-    return int(worker.exitcode or 0)
+                stack.callback(outbox_relay.start(app.settings))
+            self._app = app
+            try:
+                if not self._is_stopped:
+                    self._controller.start()
+            finally:
+                self._app, self._is_stopped = None, True
+        return int(self._controller.exitcode or app.exit_code or 0)
 
-
-def _serve_metrics(worker: Any, app: TocsinApp) -> None:
-    address = parse_address(app.settings.metrics)
-    if address is None:
-        return
-
-    def liveness_problems() -> list[str]:
-        return app.executor.liveness_problems() if app.executor is not None else []
-
-    REGISTRY.register(WorkerMetrics(app))
-    announce("worker")
-    endpoint.serve(address, liveness_problems, lambda: readiness_problems(worker, app))
+    def _report_ready(self, app: TocsinApp) -> None:
+        log_ready(app)
+        self._ready.set_result(None)
 
 
 def readiness_problems(worker: Any, app: TocsinApp) -> list[str]:
@@ -88,25 +173,13 @@ def readiness_problems(worker: Any, app: TocsinApp) -> list[str]:
     return [*broker, *app.executor.readiness_problems()] or starting
 
 
-def _stop(worker: Any, app: TocsinApp, signal_number: int, count: int) -> None:
-    if count > 2:
-        os._exit(128 + signal_number)
-    if count == 2:
-        app.abort_drain()
-        return
-    state.should_stop = 0
-    # The event loop checks the flag between two polls, so the current poll is ended.
-    if getattr(worker, "hub", None) is not None:
-        worker.hub.call_soon(lambda: None)
-
-
-def log_ready(app: TocsinApp, tiers: Sequence[Tier] = tuple(Tier)) -> None:
+def log_ready(app: TocsinApp) -> None:
     """Report, in the log and to the probe, that the worker consumes messages."""
     app.has_started = True
     logs.always(worker=app.worker_id)
     logger.info(
         "worker_ready worker=%s tiers=%s pools=%s",
         app.worker_id,
-        ",".join(tiers),
+        ",".join(app.tiers),
         ",".join(app.settings.pool_names),
     )

@@ -22,7 +22,7 @@ def work() -> int:
     """Run a worker whose HTTP runs may kill it."""
     from tocsin.config.settings import load
     from tocsin_tasks.http.runner import HttpRunner
-    from tocsin_tasks.worker import run
+    from tocsin_tasks.process import run
 
     call = HttpRunner.run
 

@@ -167,7 +167,9 @@ def test_worker_probes_report_a_failed_thread_and_the_drain(
 def test_connected_worker_is_not_ready_until_it_consumes(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = SimpleNamespace(consumer=SimpleNamespace(connection=object()))
     executor, acks = SimpleNamespace(readiness_problems=list), SimpleNamespace(refusal=None)
-    app = SimpleNamespace(executor=executor, acks=acks, has_started=False, worker_id="w", settings=Settings())
+    app = SimpleNamespace(
+        executor=executor, acks=acks, has_started=False, worker_id="w", settings=Settings(), tiers=()
+    )
     monkeypatch.setattr("tocsin.telemetry.logs._always", {})
     assert readiness_problems(worker, app) == ["the worker has not started yet"]
     log_ready(app)

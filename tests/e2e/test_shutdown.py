@@ -27,16 +27,15 @@ raise SystemExit(node.run(load()))
 """
 WORKER = """
 import signal
-from kombu.asynchronous import get_event_loop
 from tocsin.config.settings import load
-from tocsin_tasks import worker
+from tocsin_tasks import process, worker
 
-def log_ready(*_):
-    with get_event_loop()._ready_lock:
+def report_ready(self, app):
+    with self._controller.hub._ready_lock:
         signal.raise_signal(signal.SIGTERM)
 
-worker.log_ready = log_ready
-raise SystemExit(worker.run(load()))
+worker.Worker._report_ready = report_ready
+raise SystemExit(process.run(load()))
 """
 
 

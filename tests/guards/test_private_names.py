@@ -34,7 +34,7 @@ PRIVATE = {
     "celery.app.base": ("_connection",),
     "celery.backends.base": ("_call_task_errbacks",),
     "celery.beat": ("_do_sync",),
-    "celery.worker.worker": ("_send_worker_shutdown",),
+    "celery.worker.worker": ("_send_worker_shutdown", "_shutdown"),
     "django_celery_beat.schedulers": ("_default_now",),
     "kombu.messaging": ("_active_tags",),
     "kombu.transport.redis": ("_put", "_get_message_priority", "_q_for_pri"),
@@ -94,8 +94,8 @@ HOOKS = {
 OVERRIDDEN = {
     "celery.Celery": "_connection",
     "celery.Consumer": "connect on_connection_error_after_connected on_connection_error_before_connected"
-    " on_decode_error on_unknown_message on_unknown_task register_with_event_loop",
-    "celery.WorkController": "_send_worker_shutdown",
+    " ensure_connected on_decode_error on_unknown_message on_unknown_task register_with_event_loop",
+    "celery.WorkController": "_send_worker_shutdown _shutdown",
     "django_celery_beat.ModelEntry": "_default_now",
     "kazoo.SequentialThreadingHandler": "create_connection",
     "kombu.Mailbox": "get_queue",

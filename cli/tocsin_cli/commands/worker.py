@@ -62,7 +62,7 @@ def worker(
 
         options = [f"--tier={value}" for value in tier or ()] + [f"--pool={value}" for value in pool or ()]
         return run_processes(processes, ["worker", *options, *["--commands"] * commands])
-    from tocsin_tasks.worker import run
+    from tocsin_tasks.process import run
 
     return int(run(settings, tiers=tuple(tier or Tier)))
 

@@ -65,7 +65,7 @@ def _beat() -> Service:
 
 def _worker() -> Service:
     from tocsin.config.settings import load
-    from tocsin_tasks.worker import run
+    from tocsin_tasks.process import run
 
     return lambda _: int(run(load()))
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import Self
+from typing import Any, Self
 
 from tocsin.client import Client, substitute
 from tocsin.testing.server import Server
+from tocsin.workflows.catalog import Catalog
+from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.simulator.flow import START
 from tocsin.workflows.simulator.stand_ins import StandIns, by_name, span
 
@@ -15,14 +18,20 @@ from tocsin.workflows.simulator.stand_ins import StandIns, by_name, span
 class Environment:
     """Context manager in which every `Client` and `AsyncClient` starts its workflows in this process.
 
-    `activities` and `now` are those of `tocsin.workflows.testing.start`. A call that needs a real server raises
-    NotImplementedError.
+    `activities` and `now` are those of `tocsin.workflows.testing.start`. `workflows` and `activities` can also be
+    the lists of a `Worker`. A call that needs a real server raises NotImplementedError.
     """
 
-    def __init__(self, *, activities: StandIns | None = None, now: datetime = START) -> None:
+    def __init__(
+        self,
+        *,
+        workflows: Iterable[Workflow[..., Any]] = (),
+        activities: StandIns | None = None,
+        now: datetime = START,
+    ) -> None:
         if now.tzinfo is None:
             raise ValueError(f"now={now!r} has no time zone: write datetime(…, tzinfo=UTC)")
-        self._server = Server(now, by_name(activities or {}))
+        self._server = Server(now, by_name(activities or {}), Catalog(workflows))
         self._outer: list[substitute.Substitute | None] = []
 
     def __enter__(self) -> Self:

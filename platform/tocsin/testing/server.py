@@ -25,6 +25,7 @@ from tocsin.model.problems import parse
 from tocsin.testing import documents
 from tocsin.transactions import Database, DjangoDatabase
 from tocsin.workflows import codec
+from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.definitions import workflows
 from tocsin.workflows.errors import describe
 from tocsin.workflows.history.event_data import EventData, from_json
@@ -43,7 +44,8 @@ _STATUSES = {JsonError: 400, NotFoundError: 404, ConflictError: 409}
 class Server:
     """Substitute for API and workers."""
 
-    def __init__(self, now: datetime, stand_ins: dict[str, Callable[..., Any]]) -> None:
+    def __init__(self, now: datetime, stand_ins: dict[str, Callable[..., Any]], catalog: Catalog) -> None:
+        self._catalog = catalog
         self.stand_ins, self.simulation = stand_ins, Simulation(now, stand_ins)
         self._numbers = count(1)
         self._outbox: list[tuple[DjangoDatabase, Callable[[], None]]] = []
@@ -110,6 +112,9 @@ class Server:
         name = start.id or f"{start.workflow.rpartition('.')[2]}-{number:012x}"
         job_of(start, name)
         _check_workflow(start.workflow)
+        assert self._catalog.has_workflow(start.workflow), (
+            f"{start.workflow} is not in Environment(workflows=[…]): add it"
+        )
         run = self.simulation.start(workflows[start.workflow], _arguments(start), start, name)
         if start.signal:
             self._send(run, Kind.SIGNAL, start.signal, {} if run.started_at else {"withStart": True})

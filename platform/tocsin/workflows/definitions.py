@@ -19,7 +19,20 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
-from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack
+from types import MethodType
+from typing import (
+    Any,
+    Concatenate,
+    Generic,
+    NoReturn,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 
 from tocsin.workflows import captures
 from tocsin.workflows.children import ChildHandle
@@ -42,7 +55,10 @@ from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
 from tocsin.workflows.values import data
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
+Owner = TypeVar("Owner")
+_NO_OBJECT = object()  # takes the place of `self` until a worker gets the object
 _CODE = ("__code__", "__defaults__", "__kwdefaults__")
 
 
@@ -106,6 +122,23 @@ class Activity(Generic[P, R]):
         values = checked(data.pack, self.function, args, kwargs)
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.activity(self, values))
+
+    @overload
+    def __get__(
+        self: Activity[Concatenate[Owner, Q], R], instance: Owner | None, owner: type[Owner]
+    ) -> Activity[Q, R]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Self: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Activity[..., R]:
+        """Return a method with its object. On its class, a method takes no argument for `self` either."""
+        if instance is None or not self.needs_object:
+            return self
+        return replace(self, function=MethodType(cast(MethodType, self.function).__func__, instance))
+
+    @property
+    def needs_object(self) -> bool:
+        """Whether it is a method that was taken from its class."""
+        return getattr(self.function, "__self__", None) is _NO_OBJECT
 
     def with_options(
         self,
@@ -222,6 +255,7 @@ class Start(Generic[R]):
 
 activities: dict[str, Activity[..., Any]] = {}
 workflows: dict[str, Workflow[..., Any]] = {}
+made_by_workflows: set[str] = set()  # names of the definitions inside workflows
 
 
 async def elsewhere(*args: Any, **kwargs: Any) -> Any:
@@ -262,6 +296,8 @@ async def run_function(
 def new_activity(function: Callable[..., Any], name: str, options: dict[str, Any]) -> Activity[..., Any]:
     """Register a function as an activity. Raises OptionError, and ValueError for a name in use."""
     name = name or _name(function)
+    if _is_method(function):
+        function = MethodType(function, _NO_OBJECT)
     checked = changed(ActivityOptions(), options, f"activity {name}")
     activity: Activity[..., Any] = Activity(
         name=name, function=function, options=checked, module=_importing_module()
@@ -301,6 +337,18 @@ def find(registry: dict[str, Any], name: str) -> Any:
     return registry[name]
 
 
+def _is_method(function: Callable[..., Any]) -> bool:
+    """Return whether a function is being defined in a class, with the first parameter `self`."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    if (
+        code is None
+        or not inspect.isfunction(function)
+        or code.co_varnames[: code.co_argcount][:1] != ("self",)
+    ):
+        return False
+    return "." in function.__qualname__.rpartition("<locals>.")[2]
+
+
 def _name(function: Callable[..., Any]) -> str:
     return f"{function.__module__}.{function.__qualname__}"
 
@@ -321,6 +369,7 @@ def _register(registry: dict[str, Any], definition: Any) -> None:
     if caller.get(None) is not None and definition.module is None:
         if problem := _problem_inside_workflow(definition, previous):
             checked(_refuse, problem)
+        made_by_workflows.add(definition.name)
         # Other options than the registered ones are stored with each request, so another workflow cannot change them.
         definition = replace(definition, options=definition.options.model_copy())
     if previous is not None and (
@@ -358,7 +407,8 @@ def _refuse_replaced(registry: dict[str, Any], definition: Activity[..., Any] | 
         return
     if definition.module is not None or not chapter_rules.get().refuses_replaced_definitions:
         return
-    if _differ(definition.function, registry.get(definition.name, definition).function):
+    registered = registry.get(definition.name, definition)
+    if not getattr(registered, "needs_object", False) and _differ(definition.function, registered.function):
         raise _name_in_use(definition.name)
 
 

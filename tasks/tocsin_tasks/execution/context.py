@@ -10,6 +10,7 @@ from typing import Protocol
 from tocsin.config.queues import own_kind
 from tocsin.config.settings import Settings
 from tocsin.store.shards import Shard, ShardMap
+from tocsin.workflows.catalog import Catalog
 from tocsin_tasks.execution.attempts import Attempt, Attempts
 from tocsin_tasks.execution.observer import AttemptObserver
 from tocsin_tasks.execution.run_store import RunStore
@@ -28,6 +29,7 @@ class WorkerContext:
     acks: Acknowledgements
     observer: AttemptObserver
     secrets: SecretCache
+    catalog: Catalog = field(default_factory=Catalog)
     poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
     open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
 

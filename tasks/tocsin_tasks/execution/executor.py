@@ -12,10 +12,8 @@ which is the right outcome.
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import os
-import signal
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
@@ -36,6 +34,7 @@ from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.shards import async_connections
 from tocsin.store.shards.shard_connection import ShardConnection
+from tocsin.workflows.catalog import Catalog
 from tocsin_tasks.execution.attempts import Stop
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.observer import AttemptObserver, Counters
@@ -46,7 +45,6 @@ from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
 from tocsin_tasks.messages.strategy import Delivery
 
 logger = logging.getLogger(__name__)
-GC_OBJECTS = 50_000  # new objects that trigger a garbage collection; Python's default is 700
 TURN_SECONDS = 10.0  # time within which a healthy loop responds
 CLOSE_SECONDS = 15.0  # time to store the last results after the attempts have ended
 ABANDONED_SECONDS = 2.0  # time for statements that are cancelled at the end
@@ -64,12 +62,17 @@ class Executor:
         counters: Counters,
         queues: Sequence[str],
         slot_groups: Callable[[WorkerContext], dict[str, SlotGroup]],
+        catalog: Catalog,
+        request_stop: Callable[[int], None],
     ) -> None:
-        """`queues` are those that the worker consumes; `slot_groups` creates the groups that serve them, by kind."""
+        """`queues` are those that the worker consumes; `slot_groups` creates the groups that serve them, by kind.
+
+        `request_stop` ends the worker with an exit code.
+        """
         self.worker_id, self._queues = worker_id, tuple(queues)
         served = {parse_queue(name)[0] for name in queues}
         self._tiers = [tier for tier in Tier if tier in served]
-        self._settings, self._acks = settings, acks
+        self._settings, self._acks, self._request_stop = settings, acks, request_stop
         self.observer = AttemptObserver(counters)
         self._thread = threading.Thread(target=self._main, name="tocsin-executor", daemon=True)
         self._loop = asyncio.new_event_loop()
@@ -81,6 +84,7 @@ class Executor:
             worker_id=worker_id,
             queues=self._queues,
             acks=acks,
+            catalog=catalog,
             observer=self.observer,
             secrets=SecretCache(settings.shards, settings.secret_keys),
         )
@@ -90,7 +94,7 @@ class Executor:
         self._dead: deque[DeadMessage] = deque(maxlen=1000)
         self._registration: ShardConnection | None = None
         self._dead_message_added = asyncio.Event()
-        self._duty, self._shutdown_requested = Duty.SERVING, False
+        self._duty = Duty.SERVING
         self._stopping = asyncio.Event()
         self._drain_aborted = asyncio.Event()
         self._ready: Future[None] = Future()
@@ -99,7 +103,6 @@ class Executor:
         """Start the thread; return when it accepts messages."""
         self._thread.start()
         self._ready.result()
-        _tune_garbage_collection()
 
     def submit(self, deliveries: Sequence[Delivery]) -> None:
         """Accept the runs of a message; called by the consumer's thread."""
@@ -139,9 +142,12 @@ class Executor:
         except BaseException as error:
             if not self._ready.done():
                 self._ready.set_exception(error)
-            logger.critical("executor_failed: this process ends", exc_info=error)
-            # The process is useless without its executor: the leases expire, and the supervisor restarts it.
-            os._exit(os.EX_SOFTWARE)
+            logger.critical("executor_failed: this worker ends", exc_info=error)
+            self._request_stop(os.EX_SOFTWARE)
+            # The leases will expire, so the activities must not continue.
+            self._loop.run_until_complete(
+                _within(ABANDONED_SECONDS, cancel_tasks(list(asyncio.all_tasks(self._loop))))
+            )
         finally:
             self._loop.close()
 
@@ -313,20 +319,9 @@ class Executor:
             self._duty = duty
             for group in self._groups.values():
                 group.cordon(duty is not Duty.SERVING)
-        elif duty is Duty.DRAINING and not self._running() and not self._shutdown_requested:
-            self._shutdown_requested = True  # send the signal only once: a second one would abort the drain
+        elif duty is Duty.DRAINING and not self._running():
             # The drain was requested at least one heartbeat ago, so no claim is in progress any more.
-            os.kill(os.getpid(), signal.SIGTERM)
-
-
-def _tune_garbage_collection() -> None:
-    """Exclude existing objects from garbage collection, and collect less often.
-
-    A worker creates thousands of short-lived objects per run, nearly all of which are freed by reference counting.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(GC_OBJECTS)
+            self._request_stop(0)
 
 
 def _stop(group: SlotGroup) -> None:

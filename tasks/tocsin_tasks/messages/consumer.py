@@ -22,6 +22,7 @@ from amqp import Connection as AmqpConnection
 from amqp import ConsumerCancelled
 from amqp.exceptions import ChannelError
 from celery import bootsteps
+from celery.exceptions import WorkerShutdown
 from celery.worker import state
 from celery.worker.consumer import Consumer
 
@@ -81,6 +82,23 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
             )
         return connection
 
+    def ensure_connected(self, conn: Any) -> Any:
+        """Connect, and retry until this worker is stopped. Celery would only notice a stop of the whole process."""
+
+        def log_failure(error: Exception, seconds: float) -> None:
+            logger.error("broker_unreachable: Cannot connect to %s: %s", conn.as_uri(), error)
+
+        self.raise_if_stopped()
+        conn.ensure_connection(log_failure, callback=self.raise_if_stopped)
+        self.first_connection_attempt = False
+        return conn
+
+    def raise_if_stopped(self) -> None:
+        """Raise the exception that ends Celery's worker."""
+        state.maybe_shutdown()
+        if self.app.exit_code is not None:
+            raise WorkerShutdown(self.app.exit_code)
+
     def _prepare_channel(self, channel: Any) -> None:
         channel.basic_qos(0, self.initial_prefetch_count, False)
         self.app.acks.add_channel(channel)
@@ -124,6 +142,7 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
             consumer.on_message = redis_batches.with_backlog(consumer.on_message, consumer.accept)
         if self.event_dispatcher is not None:
             pause_while_blocked(self.event_dispatcher)
+        hub.on_tick.add(self.raise_if_stopped)
         hub.call_repeatedly(CHECK_SECONDS, self.check_consumers)
         hub.call_repeatedly(EVENT_SECONDS, self.send_events)
 

@@ -37,8 +37,9 @@ from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.runtime import crash_points
 from tocsin.store.runs.output import Output, result_limit
 from tocsin.store.workflows.streams import Chunk, Source
-from tocsin.workflows import codec, definitions, hooks
+from tocsin.workflows import codec, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
+from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.codec import each
 from tocsin.workflows.definitions import Activity
 from tocsin.workflows.errors import (
@@ -161,13 +162,24 @@ class _Heartbeats:
 class ActivityRunner(Runner):
     """Runner of activities, used on the executor's loop."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(
+        self, settings: Settings, catalog: Catalog, host_loop: asyncio.AbstractEventLoop | None
+    ) -> None:
+        """`host_loop` is the loop of the application that contains the worker, and runs its async activities."""
+        self._catalog, self._host_loop = catalog, host_loop
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self.values = codec.load(settings.workflow_codec, strict=True)
         self._limit, self._shards = result_limit(settings.output_limit), settings.shards
         self._threads = ActivityThreads(settings.activity_slots)
         self._thread = SideThread("activities", self._threads)
+
+    def needs_thread(self, name: str) -> bool:
+        """Return whether an activity may occupy a thread. With Django, an async one has a thread and a connection."""
+        is_async = self._catalog.has_activity(name) and inspect.iscoroutinefunction(
+            self._catalog.activity(name).function
+        )
+        return not is_async or uses_django()
 
     def _journal_of(self, key: RunKey) -> Journal:
         return self.journals[self._shards.shard_of(key.partition)]
@@ -192,7 +204,7 @@ class ActivityRunner(Runner):
         """Call the function and return its result, or pass the activity on if this worker cannot execute it."""
         task = attempt.claimed.task["activity"]
         try:
-            activity = definitions.find(definitions.activities, task["name"])
+            activity = self._catalog.activity(task["name"])
         except OutsideError as error:
             return passed_on(attempt.claimed, str(error))
         if problems := self.problems():
@@ -286,11 +298,14 @@ class ActivityRunner(Runner):
             child=str(own_run(workflow, task["child"])) if workflow and "child" in task else "",
         )  # fmt: skip
         running.set(context)
+        function = _in_scope(activity, attempt, call)
+        if self._host_loop is not None and _is_async(activity.function):
+            function = partial(_call_on, self._host_loop, function)
         try:
             async with (
                 own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()
             ):
-                result = await activity.execute(task, _in_scope(activity, attempt, call))
+                result = await activity.execute(task, function)
             return await self._with_codec(self._success, result)
         except _RaisedError as raised:
             return await self._with_codec(self._failure, attempt, raised.error)
@@ -369,14 +384,15 @@ async def _outcome(work: asyncio.Future[Outcome], stream: StreamWriter) -> Outco
     return failed(Reason.RAISED, describe(exception)) if exception else work.result()
 
 
-def needs_thread(name: str) -> bool:
-    """Return whether an activity may occupy a thread. With Django, an async one has a thread and a connection."""
-    activity = definitions.activities.get(name)
-    return activity is None or not inspect.iscoroutinefunction(activity.function) or uses_django()
-
-
 def _is_async(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
+
+
+async def _call_on(
+    loop: asyncio.AbstractEventLoop, function: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    """Await a function on the loop of another thread, with this task's context variables and cancellation."""
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(*args, **kwargs), loop))
 
 
 def _in_scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -> Callable[..., Any]:

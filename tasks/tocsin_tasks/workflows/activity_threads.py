@@ -34,7 +34,7 @@ class ActivityThreads(ThreadPoolExecutor):
         super().__init__()
         self._size, self._started, self._busy = slots + MAX_STUCK, 0, 0
         self._lock = threading.Lock()
-        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
 
     @property
     def is_full(self) -> bool:
@@ -52,9 +52,15 @@ class ActivityThreads(ThreadPoolExecutor):
         self._calls.put((future, partial(function, *args, **kwargs)))
         return future
 
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """End each thread after its call, without waiting."""
+        for _ in range(self._started):
+            self._calls.put(None)
+
     def _serve(self) -> None:
-        while True:
-            self._call(*self._calls.get())
+        while call := self._calls.get():
+            self._call(*call)
+            del call  # it has the arguments and the result
             close_connections()
             with self._lock:
                 self._busy -= 1

@@ -16,3 +16,9 @@ def share() -> None:
     if not os.environ.get(VARIABLE):
         os.environ[VARIABLE] = SEED
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+
+
+def is_fixed() -> bool:
+    """Return whether this process has a fixed seed. The seed 0 shows in a flag, unless it was set too late."""
+    seed = "" if sys.flags.ignore_environment else os.environ.get(VARIABLE, "")
+    return not sys.flags.hash_randomization or (seed.isdecimal() and int(seed) > 0)

@@ -29,7 +29,6 @@ from tocsin.model.tasks.task_kinds import ACTIVITY, admission_target
 from tocsin.store.attempts.overflow import Line
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun
-from tocsin.workflows import definitions
 from tocsin.workflows.engine.decisions import Decisions
 from tocsin.workflows.history.events import Event, Kind, gives_up
 from tocsin.workflows.values.json_text import decode_json
@@ -119,7 +118,9 @@ class LocalActivities:
     def _can_be_local(self, child: ChildRun) -> bool:
         pool = child.definition.get("pool")
         return (
-            child.definition["task"].get(ACTIVITY, {}).get("name") in definitions.activities
+            self._group.worker.catalog.has_activity(
+                child.definition["task"].get(ACTIVITY, {}).get("name", "")
+            )
             and child.definition.keys().isdisjoint(("gate", "waitForStop"))
             and (pool is None or pool in self._pools)
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import re
 import threading
-import time
+from collections.abc import Callable
 from datetime import timedelta
 
 import psycopg
@@ -52,14 +52,16 @@ RETURNING 1
 """
 
 
-def start(settings: Settings) -> None:
-    """Start the thread."""
-    threading.Thread(target=_run, args=(settings,), name="outbox", daemon=True).start()
+def start(settings: Settings) -> Callable[[], None]:
+    """Start the thread, and return the function that stops it."""
+    stopping = threading.Event()
+    threading.Thread(target=_run, args=(settings, stopping), name="outbox", daemon=True).start()
+    return stopping.set
 
 
-def _run(settings: Settings) -> None:
+def _run(settings: Settings, stopping: threading.Event) -> None:
     url = re.sub(r"^postgresql\+\w+:", "postgresql:", settings.outbox_url)
-    while True:
+    while not stopping.is_set():
         try:
             connection = WatchedConnection.connect(url, autocommit=True, **unset_in(url, _TIMEOUTS))
             with connection, Client() as client:
@@ -69,22 +71,22 @@ def _run(settings: Settings) -> None:
                     connection.watch.backend_pid = connection.info.backend_pid
                 connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
                 sender = client._outbox_sender(timedelta(days=settings.retention_days))
-                _serve(adapt(connection, is_async=False), sender)
+                _serve(adapt(connection, is_async=False), sender, stopping)
         except Exception as error:
             # The error of an invalid URL would quote its password.
             is_invalid_url = isinstance(error, psycopg.ProgrammingError) and error.sqlstate is None
             reason = "TOCSIN_OUTBOX_URL is not a valid PostgreSQL URL" if is_invalid_url else error
             logger.error("outbox_relay_failed: %s", reason)
-        time.sleep(RETRY_INTERVAL)
+        stopping.wait(RETRY_INTERVAL)
 
 
-def _serve(database: Database, sender: Sender) -> None:
+def _serve(database: Database, sender: Sender, stopping: threading.Event) -> None:
     cleanup_at = clock.monotonic()
-    while True:
+    while not stopping.is_set():
         is_complete = send_pending(database, sender)
         if clock.monotonic() >= cleanup_at and not clean_up(database, sender.retention):
             cleanup_at = clock.monotonic() + CLEANUP_INTERVAL
-        time.sleep(POLL_INTERVAL if is_complete else RETRY_INTERVAL)
+        stopping.wait(POLL_INTERVAL if is_complete else RETRY_INTERVAL)
 
 
 def send_pending(database: Database, sender: Sender) -> bool:

@@ -31,6 +31,7 @@ from tocsin.store.shards.shard_connection import ShardConnection
 from tocsin.store.workflows.ended import QUERY_ENDED
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows import definitions
+from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.team_code.sources import local_sources
 from tocsin.workflows.values.parameter_forms import parameters_of
 
@@ -50,7 +51,8 @@ class OtherReleaseError(Exception):
 class Placement:
     """Decisions about releases in one workflow task. `own` is None for a workflow that this worker does not pin."""
 
-    def __init__(self, claimed: Claimed, registered: Releases, settings: Settings) -> None:
+    def __init__(self, claimed: Claimed, registered: Releases, settings: Settings, catalog: Catalog) -> None:
+        self._catalog = catalog
         self._claimed, self._releases, self._has_celery_app = claimed, registered, bool(settings.celery_app)
         task = claimed.task[WORKFLOW]
         self._is_query = task["name"] == QUERY_ENDED
@@ -114,8 +116,8 @@ class Placement:
             # Without an app in this worker, the app of the step may have no worker of its own.
             release = app_release((self._has_celery_app and task["app"]) or "")
             return replace(child, definition=child.definition | {"release": release})
-        has_code = (kind == ACTIVITY and task["name"] in definitions.activities) or (
-            kind == WORKFLOW and _is_own(task["name"])
+        has_code = (kind == ACTIVITY and self._catalog.has_activity(task["name"])) or (
+            kind == WORKFLOW and _is_own(task["name"], self._catalog)
         )
         if (
             self.own is None
@@ -148,12 +150,12 @@ def _log_refusal(function: str, release: str, problem: str | None) -> None:
 class ReleaseDirectory:
     """Registration of this worker's release, and its view of all releases."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
+    def __init__(self, settings: Settings, catalog: Catalog) -> None:
+        self._settings, self._catalog = settings, catalog
         shard = settings.shards.shards[0]
         self._connection = ShardConnection(shard.dsn, shard.name)
         # Read once, since a deployment may replace the files.
-        self._registration = registration_of(settings) if settings.release else None
+        self._registration = registration_of(settings, catalog) if settings.release else None
         self._lock = asyncio.Lock()
         self._releases = Releases()
         self._valid_until = self._registered_until = -inf
@@ -172,7 +174,7 @@ class ReleaseDirectory:
         """Return the releases for a claimed workflow. Raises ShardUnavailableError if they were never read."""
         if self._registration:
             await self._refresh()
-        return Placement(claimed, self._releases, self._settings)
+        return Placement(claimed, self._releases, self._settings, self._catalog)
 
     async def _refresh(self) -> None:
         async with self._lock:
@@ -199,12 +201,12 @@ class ReleaseDirectory:
         return await releases.read_async(conn, registered)
 
 
-def registration_of(settings: Settings) -> releases.Registration:
-    """Return the part of its release that this process has imported."""
+def registration_of(settings: Settings, catalog: Catalog) -> releases.Registration:
+    """Return the part of its release that this worker executes."""
     workflows = {
         name: parameters_of(workflow.function)
         for name, workflow in definitions.workflows.items()
-        if _is_own(name)
+        if _is_own(name, catalog)
     }
     return releases.Registration(
         settings.release, settings.pool_names, settings.served_teams, workflows, local_sources()
@@ -221,5 +223,5 @@ def register(settings: Settings, registration: releases.Registration) -> None:
         raise ShardUnavailableError(f"shard {shard.name} cannot be reached: {error}") from error
 
 
-def _is_own(function: str) -> bool:
-    return function in definitions.workflows and not function.startswith(BUILT_IN)
+def _is_own(function: str, catalog: Catalog) -> bool:
+    return catalog.has_workflow(function) and not function.startswith(BUILT_IN)

@@ -9,7 +9,6 @@ from typing import Any
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey, parse_run_id
 from tocsin.store.workflows.workflow_tasks import HistoryPage
-from tocsin.workflows import definitions
 from tocsin.workflows.codec import each
 from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import DeterminismError, describe
@@ -69,7 +68,7 @@ async def answer_from_history(
         await _refuse(reader, key, page, "the workflow ended before its code started")
         return
     name = page.history[0].data.get("name") or function
-    workflow = Execution(definitions.find(definitions.workflows, name), str(key))
+    workflow = Execution(reader.catalog.workflow(name), str(key))
     workflow.events = page.first - 1
     history = page.history[:-1] if page.history[-1].data.get("cut") else page.history
     try:

@@ -17,6 +17,7 @@ from tocsin import clock
 from tocsin.ids import RunKey
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, HistoryRequest
+from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.codec import Values
 from tocsin.workflows.engine import repair
 from tocsin.workflows.errors import CodecError
@@ -43,6 +44,7 @@ class Reader:
     journal: Journal
     code: WorkflowCode
     budget: ValueBudget
+    catalog: Catalog
 
     async def read(self, key: RunKey, after: int = 0) -> HistoryPage:
         """Return the inbox, and the events from number `after` on or the last chapter.

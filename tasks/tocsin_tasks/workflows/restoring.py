@@ -87,8 +87,8 @@ class Restorer:
         name = first.data.get("name") or self._claimed.task["workflow"]["name"]
         if needs_code:
             self._placement.admit(first.data)
-        if needs_code or name in definitions.workflows:
-            definition = definitions.find(definitions.workflows, name)
+        if needs_code or self._reader.catalog.has_workflow(name):
+            definition = self._reader.catalog.workflow(name)
         else:
             definition = definitions.Workflow(name=name, function=_unknown_code)
         workflow = Execution(definition, str(self._key))

@@ -67,7 +67,7 @@ class WorkflowRunner(Runner):
         """`activities` are the slots of local activities."""
         self._activities, self._journals, self._shards = activities, journals, activities.settings.shards
         self._code = WorkflowCode(values)
-        self._releases = ReleaseDirectory(activities.settings)
+        self._releases = ReleaseDirectory(activities.settings, activities.worker.catalog)
         self._cache = WorkflowCache(self._code, self._journal_of)
         self._budget = ValueBudget()
         self._warned: WeakSet[Execution] = WeakSet()  # of their long histories
@@ -83,7 +83,9 @@ class WorkflowRunner(Runner):
     async def run(self, attempt: Attempt) -> Outcome:
         """Continue the workflow until it waits for an event from outside this worker, or ends."""
         attempt.ends_by_itself = True  # a drain that interrupted it would repeat its local activities
-        reader = Reader(attempt, self._journal_of(attempt.key), self._code, self._budget)
+        reader = Reader(
+            attempt, self._journal_of(attempt.key), self._code, self._budget, self._activities.worker.catalog
+        )
         crash_points.point("step-begun")
         try:
             return await self._run_or_pass_on(reader)

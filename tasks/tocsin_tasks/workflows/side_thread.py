@@ -90,8 +90,12 @@ class SideThread:
         self._seen: tuple[object, float, float] = (None, 0.0, 0.0)
         self._stacks: list[str] = []  # of the interruptions of this call
         self._results: _CallQueue | None = None
-        self._thread = WatchedThread(target=self._loop.run_forever, name=name, daemon=True)
+        self._thread = WatchedThread(target=self._serve, name=name, daemon=True)
         self._thread.start()
+
+    def _serve(self) -> None:
+        self._loop.run_forever()
+        self._loop.close()
 
     async def run(self, function: Callable[..., T], *args: Any, watched: WatchedWork | None = None) -> T:
         """Call a function in the thread. Raises the function's exceptions, and BlockedError."""

@@ -33,6 +33,15 @@ from tocsin.workflows.testing import run, start
 @activity
 def length(text: str) -> int: return len(text)
 
+class Bank:
+    @activity
+    async def pay(self, cents: int) -> bool: return True
+
+async def with_methods() -> None:
+    paid: bool = await Bank.pay(1) and await Bank().pay.with_options(timeout="1m")(cents=1)
+    await Bank.pay("1")  # arg-type
+    text: str = await Bank.pay(1)  # assignment
+
 @activity(timeout="5m", max_attempts=3, heartbeat=timedelta(seconds=10), schedule_to_close="1h")
 async def upper(text: str) -> str: return text.upper()
 

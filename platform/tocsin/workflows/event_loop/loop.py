@@ -23,6 +23,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
 from contextvars import Context
+from functools import cache
 from typing import Any, Protocol
 
 from tocsin.workflows.errors import OutsideError
@@ -128,6 +129,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
     """Loop that its owner runs after each input. `cleans_up`: close abandoned async generators."""
 
     def __init__(self, owner: Owner) -> None:
+        patch_asyncio()
         self._owner: Owner = weakref.proxy(owner)  # a cycle would leave both to the garbage collector
         self.cleans_up = True
         self.causes = Causes()
@@ -361,7 +363,9 @@ def _number_of(gathered: Any) -> int:
     return int(gathered.number)
 
 
-# asyncio has no hook for these, and modules of a team may import `asyncio` under any name.
-asyncio.as_completed = as_completed
-asyncio.all_tasks = all_tasks
-asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]
+@cache
+def patch_asyncio() -> None:
+    """Replace three parts for which asyncio has no hook; only processes that run or check workflows do so."""
+    asyncio.as_completed = as_completed
+    asyncio.all_tasks = all_tasks
+    asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]

@@ -7,7 +7,7 @@ import difflib
 import inspect
 import logging
 import re
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from contextvars import copy_context
@@ -24,6 +24,7 @@ from tocsin.model.tasks.task import KINDS
 from tocsin.schedules import values as durations
 from tocsin.workflows import hooks
 from tocsin.workflows.activity_context import ActivityContext, running
+from tocsin.workflows.catalog import activities_by_name
 from tocsin.workflows.definitions import (
     Activity,
     ActivityOptions,
@@ -34,7 +35,7 @@ from tocsin.workflows.definitions import (
     run_function,
     workflows,
 )
-from tocsin.workflows.errors import describe, is_permanent, log_activity_failure
+from tocsin.workflows.errors import PermanentError, describe, is_permanent, log_activity_failure
 from tocsin.workflows.history.events import Event
 from tocsin.workflows.simulator import celery_stand_in, django_thread
 from tocsin.workflows.team_code.loading import uses_django
@@ -44,7 +45,8 @@ logger = logging.getLogger(__name__)
 MAX_SIMULATED_ATTEMPTS = 1000
 _LOGGED_ATTEMPTS = 3  # more tracebacks would bury a test's report
 YEARS = timedelta(days=36_500)
-StandIns = Mapping[Any, Callable[..., Any]]  # keys: the activity or workflow, its name, or the kind of a task
+# Keys: the activity or workflow, its name, or the kind of a task. A sequence is the `activities` of a `Worker`.
+StandIns = Mapping[Any, Callable[..., Any]] | Sequence[object]
 Result = dict[str, Any]  # data of the event that ends an activity
 R = TypeVar("R")
 
@@ -67,6 +69,8 @@ def no_worker(*args: Any, **kwargs: Any) -> Any:
 
 def by_name(stand_ins: StandIns) -> dict[str, Callable[..., Any]]:
     """Return the stand-ins by the names in histories. Raises ValueError for an unknown name."""
+    if not isinstance(stand_ins, Mapping):
+        return {name: activity.function for name, activity in activities_by_name(stand_ins).items()}
     valid_names = {**activities, **workflows, **dict.fromkeys(KINDS)}
     stand_ins_by_name = {}
     for key, function in stand_ins.items():
@@ -169,6 +173,10 @@ def _call(request: Event, stand_in: Callable[..., Any] | None, context: Activity
     activity: Activity[..., Any] = (
         Activity(name=name, function=elsewhere) if is_elsewhere else find(activities, name)
     )
+    if stand_in is None and activity.needs_object:
+        raise PermanentError(
+            f"pass its object to the test: activities=[{activity.function.__qualname__.split('.')[-2]}(…)]"
+        )
     token = running.set(context)
     try:
         function = _surrounded(stand_in or activity.function, lambda: hooks.entered(context.info))

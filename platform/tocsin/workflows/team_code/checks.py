@@ -22,6 +22,7 @@ from typing import Any
 
 from tocsin.errors import TocsinError
 from tocsin.workflows.definitions import Activity, Workflow, activities, workflows
+from tocsin.workflows.event_loop.loop import patch_asyncio
 from tocsin.workflows.team_code import syntax_rules
 from tocsin.workflows.values.signatures import UNRESOLVED_FIX, signature_of
 
@@ -110,6 +111,7 @@ class UnsafeWorkflowError(TocsinError):
 
 def check(workflow: Workflow[..., Any]) -> list[Unsafe]:
     """Return the unsafe calls in the workflow's code and in the team's functions that it calls."""
+    patch_asyncio()
     seen: set[object] = set()
     return list(_check_function(workflow, workflow.function, seen, DEPTH))
 

@@ -11,6 +11,7 @@ from importlib.util import find_spec
 
 from tocsin.errors import InvalidError, Problem
 from tocsin.workflows.errors import describe
+from tocsin.workflows.event_loop.loop import patch_asyncio
 
 DJANGO_SETTINGS = "DJANGO_SETTINGS_MODULE"
 
@@ -18,6 +19,8 @@ DJANGO_SETTINGS = "DJANGO_SETTINGS_MODULE"
 def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> None:
     """Import modules. Raises InvalidError, whose cause is the error of a module or of Django."""
     loggers = [logger for logger in logging.root.manager.loggerDict.values() if _is_enabled(logger)]
+    if setting == "TOCSIN_WORKFLOWS":
+        patch_asyncio()  # first, for modules that import its names
     django_error = _set_up_django()
     for name in names:
         try:
