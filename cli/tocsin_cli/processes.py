@@ -56,7 +56,14 @@ class StopSignal:
     number: int
 
 
-Event = OutputLine | ProcessExit | StopSignal
+@dataclass(frozen=True, slots=True)
+class SourceChange:
+    """Edit of a file that a child may have imported."""
+
+    path: str
+
+
+Event = OutputLine | ProcessExit | StopSignal | SourceChange
 Events = SimpleQueue[Event]
 
 
@@ -145,6 +152,10 @@ class Restarts:
     def wait(self, now: float) -> float | None:
         """Return the time until the next restart, None if none is scheduled."""
         return max(min(self._due.values()) - now, 0.0) if self._due else None
+
+    def is_pending(self, name: str) -> bool:
+        """Return whether a crashed child waits for its restart."""
+        return name in self._due
 
     def take_due(self, now: float) -> list[str]:
         """Remove and return the children to restart now."""

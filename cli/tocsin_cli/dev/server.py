@@ -5,7 +5,8 @@ by the sample jobs and a canary run. The banner is printed when `/readyz` succee
 and the canary has succeeded. If any component exits before that, the dev server stops.
 
 Operation: a crashed child is reported with its last lines and restarted after an increasing pause. The dev server
-stops if a child crashes too often (`processes.Restarts`) or a database exits.
+stops if a child crashes too often (`processes.Restarts`) or a database exits. After an edit of workflow code the
+worker drains and is replaced. If the new one cannot start, the dev server waits for the next edit.
 
 Shutdown (SIGINT or SIGTERM): the node and the worker stop first, with DRAIN_SECONDS for current runs, then the API,
 the databases and the target. A second signal kills the children immediately; the databases then stop by themselves,
@@ -26,11 +27,12 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
+from typing import Literal
 
 from tocsin.clock import monotonic
 from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
-from tocsin_cli.dev import console, demo
+from tocsin_cli.dev import console, demo, reloading
 from tocsin_cli.dev.console import Banner, Console
 from tocsin_cli.dev.declared_jobs import declared_jobs, delete_obsolete_jobs
 from tocsin_cli.dev.policy import permissions
@@ -46,7 +48,16 @@ from tocsin_cli.dev.stores import KEY_VARIABLES, Stores, secret_key
 from tocsin_cli.dev.target import Target
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure
-from tocsin_cli.processes import CRASH_WINDOW, CRASHES, Child, OutputLine, ProcessExit, StopSignal, Supervisor
+from tocsin_cli.processes import (
+    CRASH_WINDOW,
+    CRASHES,
+    Child,
+    OutputLine,
+    ProcessExit,
+    SourceChange,
+    StopSignal,
+    Supervisor,
+)
 
 DRAIN_SECONDS = 5.0
 _READY_SECONDS = 60.0
@@ -93,6 +104,8 @@ class DevServer:
         self._files = ExitStack()
         self._signals = 0
         self._has_started = False
+        self._early_edit = ""  # file that was edited during the start
+        self._reload: Literal["draining", "starting", "failed"] | None = None
 
     def run(self) -> int:
         """Run until a signal arrives, and return the exit code."""
@@ -140,6 +153,8 @@ class DevServer:
         migrate(self._stores.postgres.url)
         api = url(options.host, port)
         variables = self._settings(api, port)
+        if roots := reloading.source_roots(os.environ.get("TOCSIN_WORKFLOWS", "").split(",")):
+            self._files.enter_context(reloading.watching(roots, self._events))
         for child in self._children.values():
             child.send(json.dumps(variables).encode() + b"\n")
         self._has_started = True
@@ -207,19 +222,49 @@ class DevServer:
                         self._ready.add(name)
                 case StopSignal():
                     raise StopRequestedError
+                case SourceChange(path):
+                    self._early_edit = path
                 case ProcessExit(name, code):
                     child = self._children.get(name)
                     raise _failure(f"{name} exited during the start (exit code {code})", _tail(child))
 
     def _serve(self) -> None:
+        if self._early_edit:
+            self._handle_edit(self._early_edit)
         while True:
             match self._supervisor.next_event():
                 case OutputLine(name, line):
                     self._console.forward(name, line)
+                    if (name, self._reload) == ("worker", "starting") and _READY_LINE.search(line):
+                        self._reload = None
+                        self._console.info("the worker runs the new code")
                 case StopSignal():
                     return
+                case SourceChange(path):
+                    self._handle_edit(path)
+                case ProcessExit("worker") if self._reload == "draining":
+                    self._start_worker()
+                case ProcessExit("worker") if self._reload == "starting":
+                    self._reload = "failed"
+                    self._console.line(
+                        "dev", "ERROR", "the worker cannot load the new code; correct it and save again"
+                    )
                 case ProcessExit(name, code):
                     self._handle_exit(name, code)
+
+    def _handle_edit(self, path: str) -> None:
+        if self._reload == "draining":
+            return
+        self._console.info(f"{os.path.relpath(path)} has changed; reloading the worker")
+        if self._reload == "failed":
+            self._start_worker()
+        elif not self._supervisor.restarts.is_pending("worker"):
+            self._reload = "draining"
+            self._children["worker"].send_signal(signal.SIGTERM)
+
+    def _start_worker(self) -> None:
+        self._reload = "starting"
+        self._supervisor.start(self._children["worker"])
 
     def _handle_exit(self, name: str, code: int | None) -> None:
         child = self._children.get(name)
