@@ -1,8 +1,7 @@
-"""The API, the services of a node and a worker in one thread, on a driven clock. Only the targets are simulated."""
+"""The API, the services of a node and a worker, which take turns on a driven clock."""
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import defaultdict
 from collections.abc import Iterator
@@ -11,9 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from math import inf
 from typing import Any
-from uuid import uuid4
 
-from msgspec.structs import replace
 from starlette.testclient import TestClient
 
 from beatshard.services.backfills import Backfiller
@@ -22,33 +19,25 @@ from beatshard.services.notifications import Notifier
 from beatshard.services.permits import PermitGranter
 from beatshard.services.retention import Retention
 from beatshard.services.service_levels import ServiceLevels
+from tests.e2e.combined.driven_worker import DrivenWorker
 from tests.support.driven_clock import DrivenClock, driven_clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of_name
 from tocsin.model.notice_message import message
-from tocsin.model.status import Reason
-from tocsin.store.attempts import leases
-from tocsin.store.attempts import results as attempt_results
-from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
+from tocsin.store.attempts.records import Claimed
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.notifications import records
 from tocsin.store.runs.manual import key_of
-from tocsin.store.runs.output import Output
 from tocsin.store.schema import days
-from tocsin.store.shards import Shard, async_connections, connect, engine_for
+from tocsin.store.shards import Shard, connect, engine_for
 from tocsin.store.triggers import firing, partitions
 from tocsin.store.triggers.plans import PlanCache
-from tocsin.store.workflows import workflow_tasks
-from tocsin.workflows.history.events import ENDINGS, Event, Kind
 from tocsin_api.app import create_app
-from tocsin_tasks.execution.outcome import missed
 
 START = datetime(2027, 3, 1, tzinfo=UTC)  # a Monday
 SECOND, MINUTE, HOUR, DAY = (timedelta(**{unit: 1}) for unit in ("seconds", "minutes", "hours", "days"))
 RETENTION_DAYS = 2
-RETRY_DELAY = 2 * HOUR
 WORKFLOW = {"workflow": {"name": "flows.simulated"}}
-_LEASE = 1000 * DAY
 # Changes whenever a service has changed something that another one reacts to.
 _STATE = """
 SELECT (SELECT array_agg((job_id, scheduled_at, fire_at)::text) FROM triggers), (SELECT count(*) FROM upstream_waits),
@@ -78,14 +67,13 @@ class Loop:
 class Deployment:
     """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt.
 
-    A job with `task=WORKFLOW` behaves in the same way, and stores a minimal history, so it can be repaired.
+    A job with `task=WORKFLOW` behaves in the same way, but is never flaky.
     """
 
     def __init__(self, settings: Settings, http: TestClient, clock: DrivenClock) -> None:
         self.settings, self.http, self.clock = settings, http, clock
         self.db = connect(settings.database_url)
-        self._runner = asyncio.Runner()
-        self._worker = self._runner.run(async_connections.connect(settings.database_url))
+        self._worker = DrivenWorker(settings)
         self.loop = Loop(settings.shards.shards[0])
         self.requests: set[tuple[str, str]] = set()
         self._make_services([self.loop])
@@ -103,6 +91,7 @@ class Deployment:
 
     def reset(self) -> None:
         """Remove all data and set the clock back."""
+        self._worker.reset()
         tables = self.db.execute(
             "SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r'"
             " AND relname NOT IN ('partitions', 'shard_identity', 'alembic_version') AND pg_relation_size(oid) > 0"
@@ -113,21 +102,19 @@ class Deployment:
         )
         self.clock.set(START - HOUR)
         days.make_ahead(self.db, back=0, ahead=1)
-        self.behaviour: dict[str, str] = {}
+        self.behaviour: dict[str, Any] = self._worker.targets.behaviour
         self.messages: list[Any] = []
-        self.calls: list[Claimed] = []
+        self.calls: list[Claimed] = self._worker.targets.calls
         self.has_worker, self.loop.halted = True, False
         self.available = inf  # seconds for which the worker has been there
         self._pools: dict[RunKey, str] = {}  # of the last message of each run; the worker serves `default`
-        self._running: dict[RunKey, Claimed] = {}
         self.plans = PlanCache(retention=RETENTION_DAYS * DAY)
         self._own(home_of("default"))
 
     def close(self) -> None:
         for service in (*self.starters, self.levels, self.upkeep, self.notifier):
             service.close()
-        self._runner.run(self._worker.close())
-        self._runner.close()
+        self._worker.close()
         self.db.close()
 
     def _own(self, partition: int) -> None:
@@ -283,97 +270,18 @@ class Deployment:
         self.plans.forget_days()
 
     def work(self) -> bool:
-        """Claim the queued runs, and end the attempts that do not hang; return whether anything changed."""
+        """Let the worker take the queued runs, and end the attempts that do not hang; return whether any ended."""
         rows = self.db.execute(
-            "SELECT job_id, scheduled_at, attempt, status, cancel_requested FROM runs WHERE status IN ('queued', 'running')"
-        ).fetchall()
-        queued = [
-            Lease(key=key_of(job_id, at), attempt=attempt, token=uuid4())
-            for job_id, at, attempt, status, _ in rows
-            if status == "queued"
-            and self.has_worker
-            and self._pools.get(key_of(job_id, at), "default") == "default"
-        ]
-        if queued:
-            claims = self._runner.run(
-                leases.claim(self._worker, queued, owner="w-1", lease=_LEASE, available=self.available)
-            ).values()
-            calls = [claim for claim in claims if claim.last_failure is None and not claim.is_missed]
-            self.calls += sorted(calls, key=lambda claim: claim.scheduled_at)
-            self._running |= {claim.lease.key: claim for claim in claims}
-            for claim in calls:
-                if claim.lease.is_workflow:
-                    self._begin_workflow(claim)
-        cancelled = {key_of(job_id, at) for job_id, at, *_, is_requested in rows if is_requested}
-        # The API ends a running workflow without its worker.
-        live = {key_of(job_id, at) for job_id, at, *_ in rows}
-        self._running = {key: claim for key, claim in self._running.items() if key in live}
-        results = [self._result(claim, key in cancelled) for key, claim in self._running.items()]
-        if ended := [self._with_last_event(result) for result in results if result]:
-            self._runner.run(attempt_results.finish(self._worker, ended))
-        for result in ended:
-            del self._running[result.lease.key]
-        return bool(ended)
-
-    def _read_workflow(self, key: RunKey) -> workflow_tasks.HistoryPage:
-        return self._runner.run(workflow_tasks.read(self._worker, [workflow_tasks.HistoryRequest(key=key)]))[
-            0
-        ]
-
-    def _begin_workflow(self, claim: Claimed) -> None:
-        """Store the first events of an attempt: the start, and the reset that has created the run."""
-        key, now = claim.lease.key, self.clock.now
-        page = self._read_workflow(key)
-        events = []
-        if not page.history or page.history[-1].kind in ENDINGS:
-            kind = Kind.CONTINUED if page.history else Kind.STARTED
-            events.append(Event(kind=kind, at=now, data={"name": "flows.simulated", "seed": str(key)}))
-        resets = tuple(event for event in page.inbox if event.kind in (Kind.REPAIR, Kind.RESET))
-        events += [Event(kind=Kind.RESET, at=now, data={"to": str(key)}) for _ in resets]
-        task = workflow_tasks.WorkflowTask(history=_length(page), events=tuple(events), consumed=resets)
-        result = Result(lease=claim.lease, blocks_others=False, ending=Ending.KEEP, workflow_task=task)
-        self._runner.run(attempt_results.finish(self._worker, [result]))
-
-    def _with_last_event(self, result: Result) -> Result:
-        """Add the event that ends a workflow. Other endings are stored without a workflow task."""
-        if not result.lease.is_workflow or result.ending not in (Ending.SUCCEEDED, Ending.FAILED):
-            return result
-        kind, data = Kind.FAILED, {"error": result.error}
-        if result.output:
-            kind, data = Kind.SUCCEEDED, {"result": result.output.content.decode()}
-        events = (Event(kind=kind, at=self.clock.now, data=data),)
-        history = _length(self._read_workflow(result.lease.key))
-        return replace(result, workflow_task=workflow_tasks.WorkflowTask(history=history, events=events))
-
-    def _result(self, claim: Claimed, is_cancelled: bool) -> Result | None:
-        if claim.last_failure is not None:
-            return claim.last_failure
-        if claim.is_missed:
-            return missed(claim)
-        behaviour = self.behaviour[claim.job_name]
-        common: dict[str, Any] = {"lease": claim.lease, "blocks_others": claim.blocks_others}
-        if is_cancelled:
-            return Result(
-                **common, ending=Ending.CANCELLED, reason=Reason.CANCELLED, error="cancelled on request"
-            )
-        if behaviour == "hang":
-            return None
-        failure: dict[str, Any] = {"reason": Reason.HTTP_STATUS, "error": "status 500", "http_status": 500}
-        if behaviour == "fail":
-            return Result(**common, **failure, ending=Ending.FAILED)
-        if behaviour == "flaky" and claim.lease.attempt == claim.past_attempts + 1:
-            return Result(**common, **failure, ending=Ending.RETRY, delay=RETRY_DELAY)
-        content = claim.scheduled_at.isoformat().encode()
-        output = Output(content=content, content_type="text/plain", size=len(content), truncated=False)
-        return Result(**common, ending=Ending.SUCCEEDED, output=output)
+            "SELECT job_id, scheduled_at, attempt, tier, task_kind FROM runs WHERE status = 'queued'"
+        )
+        queued = [(key_of(job_id, at), *fields) for job_id, at, *fields in rows if self.has_worker]
+        return self._worker.work(
+            [run for run in queued if self._pools.get(run[0], "default") == "default"], self.available
+        )
 
     def inputs(self, name: str) -> list[dict[str, datetime | None]]:
         """Return the upstream times whose outputs the calls of a job received."""
         return [inputs_of(claim) for claim in self.calls if claim.job_name == name]
-
-
-def _length(page: workflow_tasks.HistoryPage) -> int:
-    return page.first + len(page.history) - 1 if page.history else 0
 
 
 def _fail(item: str, error: object) -> None:

@@ -278,7 +278,7 @@ class Model:
         for run in (run for run in self.runs("skipped", "failed") if run.last.ended == self.now):
             if run.state == "failed":
                 target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
-                self.report_end(run, f"{'raised' if run.kind == 'workflow' else run.last.reason} {target}")
+                self.report_end(run, f"{'permanent' if run.kind == 'workflow' else run.last.reason} {target}")
             elif run.last.is_notified or run.last.reason == "upstream":
                 self.report_end(run, run.last.reason)
         self.looks.append(self.now)
@@ -405,6 +405,7 @@ class Model:
             run.last.waits += [("late_worker", self.now)] if run.last.started == NEVER else []
             run.last.state, run.last.started = "running", min(run.last.started, self.now)
             run.last.attempts += 1
+            run.last.may_retry = run.last.attempts < run.job.max_attempts
             self.calls.append((run.job.name, run.at, {name: output for name, (_, output, _) in run.inputs.items()}))
         stopped = [run for run in self.runs("running") if run.is_replaced or run.last.is_cancelled]
         for run in (ending := [run for run in self.runs("running") if run in stopped or run.job.behaviour != "hang"]):
@@ -412,8 +413,11 @@ class Model:
                 self.end(run, "cancelled", "replaced" if run.is_replaced else "cancelled")
             elif run.job.behaviour == "fail":
                 self.end(run, "failed", "http_status")
-            elif run.job.behaviour == "flaky" and run.last.attempts == 1:
-                run.last.state, run.retry_at, run.continues = "retry", self.now + RETRY, False
+            elif run.job.behaviour == "flaky" and run.last.attempts == 1 and run.kind == "http":
+                if run.last.may_retry:
+                    run.last.state, run.retry_at, run.continues = "retry", self.now + RETRY, False
+                else:
+                    self.end(run, "failed", "http_status")
             else:
                 self.end(run, "succeeded")
         return bool(ending or exhausted)

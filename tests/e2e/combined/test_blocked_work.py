@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from beatshard.services.sweeper import Sweeper
 from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, Deployment
+from tests.e2e.combined.driven_worker import change_results
 from tocsin.store.runs.output import Output
 
 
@@ -69,14 +69,14 @@ def test_run_without_a_worker_is_notified_once(tocsin: Deployment, monkeypatch: 
 def test_output_is_sent_without_a_closing_message(
     tocsin: Deployment, monkeypatch: pytest.MonkeyPatch, lines: int
 ) -> None:
-    outputs, result_of = ["", "\x1b[31mdisk full\x1b[0m\n  /var\n" * lines, "again"], tocsin._result
+    outputs = ["", "\x1b[31mdisk full\x1b[0m\n  /var\n" * lines, "again"]
 
-    def prints(claim: Any, is_cancelled: bool) -> Any:
+    def prints(claim: Any) -> Any:
         content = outputs[(claim.scheduled_at - START) // HOUR].encode()
         output = Output(content=content, content_type="text/plain", size=len(content), truncated=False)
-        return replace(result_of(claim, is_cancelled), output=output)
+        return {"output": output}
 
-    monkeypatch.setattr(tocsin, "_result", prints)
+    change_results(monkeypatch, prints)
     tocsin.job("check", "0 * * * *", notify={"to": "alerts", "on": ["output", "recovery"]})
     tocsin.job("quiet", "0 * * * *", notify="alerts")
     tocsin.db.execute("UPDATE jobs SET task_kind = 'docker' WHERE name <> 'alerts'")  # needs no policy

@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, SECOND, START, WORKFLOW, Deployment
-from tocsin.store.attempts.records import Ending
+from tocsin_tasks.execution.outcome import Poll
 
 HOURLY = "0 * * * *"
 ONCE = {"cron": "0 0 1 3 *"}
@@ -179,22 +178,14 @@ def test_lowered_attempts_allow_no_further_call(tocsin: Deployment) -> None:
 )
 @pytest.mark.parametrize("is_running", [True, False])
 def test_begun_attempt_keeps_its_task_and_the_next_one_does_not(
-    tocsin: Deployment, monkeypatch: pytest.MonkeyPatch, task: Any, change: Any, is_running: bool
+    tocsin: Deployment, task: Any, change: Any, is_running: bool
 ) -> None:
-    def interrupted(claim: Any, is_cancelled: bool) -> Any:
-        tocsin.behaviour["a"] = "succeed"
-        continues = {"ending": Ending.RESUME, "reason": "handed_over"}
-        polls = {"ending": Ending.POLL, "reason": "polling", "poll_url": "http://old.example.com/state"}
-        return replace(result_of(claim, is_cancelled), **(polls if "http" in task else continues), delay=HOUR)
-
-    result_of = tocsin._result
     tocsin.job("a", ONCE, "hang", task=task)
     hours(tocsin, 1)
     if is_running:
         edit(tocsin, "a", task=change)
-    with monkeypatch.context() as patch:
-        patch.setattr(tocsin, "_result", interrupted)
-        tocsin.work()
+    tocsin.behaviour["a"] = Poll(url="http://old.example.com/state", delay=HOUR) if "http" in task else HOUR
+    tocsin.work()
     edit(tocsin, "a", task=change)
     edit(tocsin, "a", task={"http": {"url": "http://newest.example.com/"}})
     tocsin.behaviour["a"] = "fail"

@@ -38,7 +38,7 @@ def test_notice_of_a_backfill_follows_the_repairs_of_its_workflows(tocsin: Deplo
         tocsin.settle()
         tocsin.clock.advance(10 * MINUTE)
         tocsin.notify()
-        assert tocsin.open_causes() == {"backfill raised flows.simulated"}
+        assert tocsin.open_causes() == {"backfill permanent flows.simulated"}
 
 
 def test_deletion_of_a_channel_in_use_names_its_jobs(tocsin: Deployment) -> None:

@@ -32,7 +32,8 @@ def test_backfill_is_held_until_the_resume(tocsin: Deployment, concurrency: obje
     if has_run:
         tocsin.backfill("sync", *times)
         tocsin.settle()
-    tocsin.has_worker, tocsin.calls = False, []
+    tocsin.has_worker = False
+    tocsin.calls.clear()
     backfill = tocsin.backfill("sync", *times, max=2, again="all")["backfillId"]
     tocsin.settle()
     runs, held = tocsin.on("sync", "POST", "/pause")["warnings"]

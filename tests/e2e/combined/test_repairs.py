@@ -100,8 +100,10 @@ def test_backfill_runs_a_repair_that_release_0_2_0_has_skipped(tocsin: Deploymen
     assert (
         "`tocsin job run extract --for 2027-03-01T00:00:00Z --again`" in tocsin.why("extract", START)["fix"]
     )
-    tocsin.behaviour["extract"] = "succeed"
+    tocsin.behaviour["extract"] = "hang"  # the repair calls an activity
     tocsin.backfill("extract", START)
+    tocsin.settle()
+    tocsin.behaviour["extract"] = "succeed"
     tocsin.at(START + HOUR)
     assert occurrences(tocsin) == [(run, "succeeded")]
     assert tocsin.statuses("load") == ["succeeded"]

@@ -5,20 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from tests.e2e.combined.deployment import HOUR, START, Deployment
+from tests.e2e.combined.driven_worker import change_results
 
 
 @pytest.fixture(autouse=True)
 def _attempts_raise(tocsin: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    result_of = tocsin._result
-
-    def raises(claim: Any, is_cancelled: bool) -> Any:
+    def raises(claim: Any) -> Any:
         failure = {"reason": "raised", "error": "KeyError: 1", "traceback": f"attempt {claim.lease.attempt}"}
-        return replace(result_of(claim, is_cancelled), **failure, http_status=None)
+        return failure | {"http_status": None}
 
-    monkeypatch.setattr(tocsin, "_result", raises)
+    change_results(monkeypatch, raises)
 
 
 def tracebacks(tocsin: Deployment) -> list[str | None]:

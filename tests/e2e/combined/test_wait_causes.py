@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.combined.deployment import HOUR, MINUTE, RETRY_DELAY, SECOND, START, Deployment
+from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, Deployment
+from tests.e2e.combined.driven_worker import RETRY_DELAY
 
 ONE, TWO = START + HOUR, START + 2 * HOUR
 KEY = {"key": "db", "max": 1}

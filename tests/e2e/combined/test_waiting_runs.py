@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-from msgspec.structs import replace
 
-from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, RETRY_DELAY, SECOND, START, WORKFLOW, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, SECOND, START, WORKFLOW, Deployment
+from tests.e2e.combined.driven_worker import RETRY_DELAY, change_results
 from tests.e2e.combined.test_live_edits import HOURLY, ONCE, hours
 from tocsin.store.attempts import reaping
 from tocsin.store.triggers import overlap_firing
@@ -277,7 +277,7 @@ def test_deferred_result_does_not_lengthen_the_run(
     tocsin.job("sync", "0 * * * *", "hang", concurrency="skip")
     tocsin.at(START)
     assert tocsin.calls[0].next_run_in == pytest.approx(3600, abs=1)
-    result_of, tocsin.behaviour["sync"] = tocsin._result, "succeed"
-    monkeypatch.setattr(tocsin, "_result", lambda *args: replace(result_of(*args), deferred_ms=2000))
+    tocsin.behaviour["sync"] = "succeed"
+    change_results(monkeypatch, lambda _: {"deferred_ms": 2000})
     tocsin.at(START + timedelta(seconds=5))
     assert tocsin.on("sync", "GET", "/runs")["items"][0]["durationSec"] == pytest.approx(3, abs=0.01)
