@@ -48,10 +48,10 @@ def _section_lines(content: str | Cells | None) -> list[str]:
     return format_table(*content, indent=len(_INDENT)).splitlines() if content and content[1] else []
 
 
-def value_text(value: object) -> str:
-    """Return a text, or another value as indented JSON, limited to what fits a screen."""
+def value_text(value: object, source: str = "-o json") -> str:
+    """Return a text, or another value as indented JSON, limited to what fits a screen. `source` shows all."""
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, indent=2)
     lines = text.splitlines()
     if len(lines) <= _MAX_VALUE_LINES and len(text) <= _MAX_VALUE_LENGTH:
         return text
-    return "\n".join(lines[:_MAX_VALUE_LINES])[:_MAX_VALUE_LENGTH] + "\n… -o json shows the complete value"
+    return "\n".join(lines[:_MAX_VALUE_LINES])[:_MAX_VALUE_LENGTH] + f"\n… {source} shows the complete value"

@@ -47,9 +47,11 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
     }  # fmt: skip
     traceback_heading = "Traceback of an earlier attempt" if run["status"] == "succeeded" else "Traceback"
     task = run.get("task") or (job or {}).get("task")
+    task_source = "-o json" if run.get("task") else "`tocsin job get`"
     sections = {
         "Waiting": "\n".join(line for cause in causes for line in (cause["detail"], cause["fix"]) if line),
-        "Task" if run.get("task") else "Current task of the job": task and task_text(task),
+        "Task" if run.get("task") else "Current task of the job": task
+        and value_text(task_text(task), task_source),
         attempts_heading: table_of(columns)(attempts[-_MAX_ATTEMPTS:], False),
         traceback_heading: last_traceback([*attempts, run]).strip("\n"),
         "Output": run.get("output") and _output_text(run["output"]),

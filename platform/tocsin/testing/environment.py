@@ -19,7 +19,8 @@ class Environment:
     """Context manager in which every `Client` and `AsyncClient` starts its workflows in this process.
 
     `activities` and `now` are those of `tocsin.workflows.testing.start`. `workflows` and `activities` can also be
-    the lists of a `Worker`. A call that needs a real server raises NotImplementedError.
+    the lists of a `Worker`. With `workflows`, a workflow or activity that is not listed raises OutsideError.
+    A call that needs a real server raises NotImplementedError.
     """
 
     def __init__(

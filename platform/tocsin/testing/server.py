@@ -45,8 +45,7 @@ class Server:
     """Substitute for API and workers."""
 
     def __init__(self, now: datetime, stand_ins: dict[str, Callable[..., Any]], catalog: Catalog) -> None:
-        self._catalog = catalog
-        self.stand_ins, self.simulation = stand_ins, Simulation(now, stand_ins)
+        self.stand_ins, self.simulation = stand_ins, Simulation(now, stand_ins, catalog=catalog)
         self._numbers = count(1)
         self._outbox: list[tuple[DjangoDatabase, Callable[[], None]]] = []
 
@@ -112,10 +111,8 @@ class Server:
         name = start.id or f"{start.workflow.rpartition('.')[2]}-{number:012x}"
         job_of(start, name)
         _check_workflow(start.workflow)
-        assert self._catalog.has_workflow(start.workflow), (
-            f"{start.workflow} is not in Environment(workflows=[…]): add it"
-        )
-        run = self.simulation.start(workflows[start.workflow], _arguments(start), start, name)
+        workflow = self.simulation.catalog.workflow(start.workflow)
+        run = self.simulation.start(workflow, _arguments(start), start, name)
         if start.signal:
             self._send(run, Kind.SIGNAL, start.signal, {} if run.started_at else {"withStart": True})
         answer_id = self._send(run, Kind.UPDATE, start.update) if start.update else None

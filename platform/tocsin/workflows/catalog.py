@@ -44,14 +44,16 @@ class Catalog:
     def workflow(self, name: str) -> Workflow[..., Any]:
         """Return a workflow. Raises OutsideError."""
         if self.is_listed and not self.has_workflow(name):
-            raise OutsideError(f"workflow {name} is unknown to this worker: add it to Worker(workflows=[…])")
+            raise OutsideError(
+                f"workflow {name} is unknown to this worker: add it to workflows=[…], or choose another pool"
+            )
         return cast(Workflow[..., Any], definitions.find(definitions.workflows, name))
 
     def activity(self, name: str) -> Activity[..., Any]:
         """Return an activity, with its object if it is a method. Raises OutsideError."""
         if not self.has_activity(name) and (self.is_listed or name in definitions.activities):
             raise OutsideError(
-                f"activity {name} is unknown to this worker: add it or its object to Worker(activities=[…])"
+                f"activity {name} is unknown to this worker: add it or its object to activities=[…]"
             )
         return cast(
             Activity[..., Any], self._activities.get(name) or definitions.find(definitions.activities, name)

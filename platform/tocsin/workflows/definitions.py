@@ -330,9 +330,9 @@ def find(registry: dict[str, Any], name: str) -> Any:
                 f"{name} is not a {kind_name}: it is defined with "
                 f"@{'activity' if registry is workflows else 'workflow'}"
             )
-        fix = "add its module to TOCSIN_WORKFLOWS"
+        fix = "add its module to TOCSIN_WORKFLOWS, or choose the pool of the workers that have it"
         if similar := get_close_matches(name, registry, n=1, cutoff=0.9):
-            fix += f", or did you mean {similar[0]}?"
+            fix += f"; did you mean {similar[0]}?"
         raise OutsideError(f"{kind_name} {name} is unknown in this process: {fix}")
     return registry[name]
 

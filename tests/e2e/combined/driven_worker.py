@@ -118,7 +118,7 @@ class RecordedWorkflows(Runner):
 
     async def run(self, attempt):
         self._targets.calls.append(attempt.claimed)
-        self._targets.subjects[str(attempt.key)] = subject = subject_of(attempt.claimed)
+        subject = self._targets.subjects.setdefault(str(attempt.key), subject_of(attempt.claimed))
         self._targets.waits[subject] += 1  # so that a repair does new work
         return await self._runner.run(attempt)
 

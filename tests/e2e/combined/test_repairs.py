@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, WORKFLOW, Deployment
+from tests.e2e.combined.driven_worker import Targets
 
 DAILY = "0 0 * * *"
 
@@ -93,6 +94,7 @@ def test_backfill_runs_a_repair_that_release_0_2_0_has_skipped(tocsin: Deploymen
     tocsin.job("load", "0 1 * * *", after="extract")
     fail_once(tocsin)
     run = tocsin.repair("extract", START)
+    Targets.current.subjects[run] = "extract", START.isoformat()  # its row will not have this time
     tocsin.db.execute(
         "DELETE FROM triggers WHERE kind = 'run';"
         "UPDATE runs SET status = 'skipped', finished_at = now(), stands_for = NULL WHERE rerun_of IS NOT NULL"
@@ -100,10 +102,8 @@ def test_backfill_runs_a_repair_that_release_0_2_0_has_skipped(tocsin: Deploymen
     assert (
         "`tocsin job run extract --for 2027-03-01T00:00:00Z --again`" in tocsin.why("extract", START)["fix"]
     )
-    tocsin.behaviour["extract"] = "hang"  # the repair calls an activity
-    tocsin.backfill("extract", START)
-    tocsin.settle()
     tocsin.behaviour["extract"] = "succeed"
+    tocsin.backfill("extract", START)
     tocsin.at(START + HOUR)
     assert occurrences(tocsin) == [(run, "succeeded")]
     assert tocsin.statuses("load") == ["succeeded"]

@@ -45,8 +45,23 @@ async def unlisted() -> None: ...
 def test_environment_takes_the_lists_of_a_worker(item, expected):
     with Environment(workflows=[plan], activities=[item, weekday]), Client() as client:
         assert client.execute_workflow(plan, date(2000, 3, 1)) == expected
-        with pytest.raises(AssertionError, match="unlisted is not in"):
-            client.start_workflow(unlisted)
+
+
+@workflow
+async def parent(_: date) -> None:
+    await unlisted.child()
+
+
+@pytest.mark.parametrize(
+    ("listed", "started", "missing"),
+    [(parent, plan, "plan"), (plan, plan, "weekday"), (parent, parent, "unlisted")],
+)
+def test_environment_finds_what_the_lists_lack(listed, started, missing):
+    with (
+        Environment(workflows=[listed], activities=[Calendar(2027)]),
+        pytest.raises(OutsideError, match=f"{missing} is unknown to this worker"),
+    ):
+        Client().execute_workflow(started, date(2000, 3, 1))
 
 
 def test_method_without_its_object_names_the_fix():

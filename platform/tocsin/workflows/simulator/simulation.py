@@ -20,7 +20,8 @@ from tocsin.errors import ConflictError, NotFoundError
 from tocsin.ids import RunKey, own_run_id
 from tocsin.workflows import children
 from tocsin.workflows.activity_context import ActivityContext, ActivityInfo, NoMessenger, running
-from tocsin.workflows.definitions import Workflow, find, workflows
+from tocsin.workflows.catalog import Catalog
+from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.engine.repair import outcome_of
 from tocsin.workflows.errors import PermanentError
 from tocsin.workflows.history.event_data import from_json
@@ -43,7 +44,9 @@ class Simulation:
         now: datetime,
         replacements: Mapping[str, Callable[..., Any]],
         order: random.Random | None = None,
+        catalog: Catalog | None = None,
     ) -> None:
+        self.catalog = catalog or Catalog()
         self.now, self._stand_ins, self._order = now, replacements, order
         self.runs: list[SimulatedRun] = []
         self._by_id: dict[str, SimulatedRun] = {}  # by run ID, and the newest one by workflow ID
@@ -100,7 +103,7 @@ class Simulation:
         )
         values = {name: request.data[name] for name in ("args", "kwargs")}
         workflow, workflow_id = (
-            find(workflows, request.data["name"]),
+            self.catalog.workflow(request.data["name"]),
             children.id_of(request.data, parent.workflow_id),
         )
         fields: dict[str, Any] = {"parent": parent, "seq": request.seq, "is_held": True}
@@ -350,6 +353,8 @@ class Simulation:
         if stand_in is stand_ins.no_worker:
             return []
         if request.kind is Kind.ACTIVITY_WANTED:
+            if stand_in is None and self.catalog.is_listed and "task" not in request.data:
+                self.catalog.activity(request.data["name"])  # raises where the worker would be stuck
             kind, context = Kind.ACTIVITY_ENDED, self._context(run, request)
             took, outcome = stand_ins.execute(request.with_arguments(), stand_in, context)
         elif stand_in is not None and request.seq not in run.children:
