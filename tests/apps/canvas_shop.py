@@ -183,6 +183,11 @@ def make_app(broker: str, redis_url: str) -> Celery:
         return [{"mail": f"customer{number}@example.com", "id": number} for number in range(count)]
 
     @task
+    def incompressible(self, size, *, case):
+        record(self, case)
+        return os.urandom(size).hex()
+
+    @task
     def gated(self, *, case, stops=False):
         record(self, case)
         while not store.blpop([f"{case}-gate"], timeout=1):

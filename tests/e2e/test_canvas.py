@@ -41,9 +41,9 @@ def shop(module_shop, shared_platform):
 def test_large_result_arrives_whole_or_fails_once(shop):
     shop.worker(**APP)
     rows, echo = shop.tasks["rows"], shop.tasks["echo"]
-    whole = shop.start(rows.s(8000, case="whole") | echo.s(case="whole"))
-    too_large = shop.start(rows.s(200_000, case="large"))
-    assert repr(whole.result(PATIENCE)) == repr(rows(8000, case="local"))
+    whole = shop.start(rows.s(40_000, case="whole") | echo.s(case="whole"))
+    too_large = shop.start(shop.tasks["incompressible"].s(13_000_000, case="large"))
+    assert repr(whole.result(PATIENCE)) == repr(rows(40_000, case="local"))
     with pytest.raises(WorkflowFailedError, match="too large for the API"):
         too_large.result(PATIENCE)
     assert shop.executions("large").total() == 1

@@ -156,7 +156,7 @@ def _send_alone(report: Report) -> bool:
     if body["status"] == "succeeded":
         message = (
             f"the task has ended, but its result of {len(data)} bytes is too large for the API: "
-            "store it elsewhere and return its key, or raise TOCSIN_BODY_LIMIT"
+            "store it elsewhere and return its key"
         )
         report.body = {"status": "failed", "error": message, "retry": False}
     return _send_alone(report)

@@ -10,7 +10,8 @@ from pydantic import BaseModel, field_serializer
 from tocsin import PermanentError, activity, workflow
 from tocsin.workflows.engine import execution
 from tocsin.workflows.engine.execution import Execution
-from tocsin.workflows.history.events import Kind
+from tocsin.workflows.history.events import MAX_VALUE_BYTES, Kind
+from tocsin.workflows.history.rules import CURRENT_RULES, Rules
 from tocsin.workflows.simulator.flow import RUN_ID
 from tocsin.workflows.testing import no_worker, replay, run, start
 
@@ -65,8 +66,8 @@ def test_option_and_arguments_can_change_for_a_running_workflow(
 
 
 @workflow
-async def shortens() -> list[int]:
-    text = "x" * 5_000_000
+async def shortens(length: int) -> list[int]:
+    text = "x" * length
     while True:
         try:
             return [await count(Message(text=text)), len(text)]
@@ -75,8 +76,11 @@ async def shortens() -> list[int]:
 
 
 @pytest.mark.slow
-def test_replay_repeats_the_error_of_arguments_that_are_too_large() -> None:
-    assert run(shortens).result == [10, 10]
+@pytest.mark.parametrize(("rules", "limit"), [(Rules(5), 4 * 1024 * 1024), (CURRENT_RULES, MAX_VALUE_BYTES)])
+def test_replay_repeats_the_error_of_arguments_that_are_too_large(monkeypatch, rules, limit) -> None:
+    monkeypatch.setattr(execution, "CURRENT_RULES", rules)
+    assert run(shortens, limit - 1000).result == [limit - 1000] * 2
+    assert run(shortens, limit).result == [10, 10]
 
 
 @workflow

@@ -33,14 +33,14 @@ from tocsin.workflows.testing import run, start
 @activity
 def length(text: str) -> int: return len(text)
 
-class Bank:
+class Till:
     @activity
     async def pay(self, cents: int) -> bool: return True
 
 async def with_methods() -> None:
-    paid: bool = await Bank.pay(1) and await Bank().pay.with_options(timeout="1m")(cents=1)
-    await Bank.pay("1")  # arg-type
-    text: str = await Bank.pay(1)  # assignment
+    paid: bool = await Till.pay(1) and await Till().pay.with_options(timeout="1m")(cents=1)
+    await Till.pay("1")  # arg-type
+    text: str = await Till.pay(1)  # assignment
 
 @activity(timeout="5m", max_attempts=3, heartbeat=timedelta(seconds=10), schedule_to_close="1h")
 async def upper(text: str) -> str: return text.upper()
@@ -84,7 +84,7 @@ reveal_type(run(child, 3).value)  # list[str]
 reveal_type(run(child, n=3, activities={length: lambda text: 3}, order=None).value)  # list[str]
 reveal_type(start(child, 3).finish().history)  # tuple[tocsin.workflows.history.events.Event, ...]
 reveal_type(start(child, 3).value)  # list[str]
-run(child, 3, activities=[length])  # call-arg
+run(child, 3, activities=length)  # call-arg
 
 client = Client()
 handle = client.start_workflow(child, 3, id="order-7", if_running="use", signal=("decide", "yes"))

@@ -44,7 +44,7 @@ from tocsin.workflows.errors import (
 from tocsin.workflows.event_loop.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
 from tocsin.workflows.history.event_data import EventData, Outcome, from_json
 from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind, json_size
-from tocsin.workflows.history.rules import CURRENT_RULES
+from tocsin.workflows.history.rules import CURRENT_RULES, UNRECORDED_VALUE_LIMIT
 from tocsin.workflows.options import ActivityOptions, WorkflowOptions
 from tocsin.workflows.values import data
 from tocsin.workflows.values.added_fields import RecordClasses
@@ -278,7 +278,8 @@ class Decisions(ABC):
 
     def within_limit(self, value: T, subject: str) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
-        return self.checked(_within_limit, value, subject) if self.rules.limits_value_size else value
+        limit = MAX_VALUE_BYTES if self.rules.records_refusals else UNRECORDED_VALUE_LIMIT
+        return self.checked(_within_limit, value, subject, limit) if self.rules.limits_value_size else value
 
     def decide(self, kind: Kind, arguments: Any = None, **fields: Unpack[EventData]) -> Event:
         """Add a decision. `arguments` are those of an activity that does not record them."""
@@ -690,10 +691,10 @@ class Decisions(ABC):
         return self._note_input(data.unpack(function, values))
 
 
-def _within_limit(value: T, subject: str) -> T:
-    if not data.is_accepted.get() and (size := json_size(value)) > MAX_VALUE_BYTES:
+def _within_limit(value: T, subject: str, limit: int) -> T:
+    if not data.is_accepted.get() and (size := json_size(value)) > limit:
         raise PermanentError(
-            f"{subject}: {size} bytes of JSON, more than the limit of {MAX_VALUE_BYTES}. "
+            f"{subject}: {size} bytes of JSON, more than the limit of {limit}. "
             "Store the data elsewhere and pass its key, or split it into batches."
         )
     return value

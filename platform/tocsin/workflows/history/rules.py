@@ -65,6 +65,7 @@ class Rules:
 
 
 CURRENT_RULES = Rules(6)
+UNRECORDED_VALUE_LIMIT = 4 * 1024 * 1024  # bytes of JSON in the chapters without `records_refusals`
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[Rules] = ContextVar("tocsin_rules", default=CURRENT_RULES)
 
