@@ -21,7 +21,7 @@ OF_THE_APPLICATION = {
 # These imports report that the full package is missing.
 OF_THE_FULL_PACKAGE = {
     "beatshard.celery_beat.django_scheduler", "beatshard.celery_beat.lease_scheduler",
-    "beatshard.celery_beat.scheduler", "tocsin_cli.main", "tocsin_tasks.app",
+    "beatshard.celery_beat.scheduler", "tocsin_cli.main", "tocsin_tasks.app", "tocsin_tasks.worker",
 }  # fmt: skip
 
 
