@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from difflib import get_close_matches
 from importlib import import_module
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from prometheus_client import REGISTRY
 
@@ -24,10 +24,12 @@ from tocsin.model.status import Tier
 from tocsin.telemetry import logs
 from tocsin.telemetry.metrics import announce
 from tocsin.workflows.catalog import Catalog
-from tocsin.workflows.definitions import Workflow
 from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.collector import WorkerMetrics
 from tocsin_tasks.controller import create_controller
+
+if TYPE_CHECKING:
+    from tocsin.workflows.definitions import Workflow
 
 logger = logging.getLogger(__name__)
 START_SECONDS = 60.0
@@ -135,7 +137,8 @@ class Worker:
 
     def _serve(self, app: TocsinApp) -> int:
         """Consume in this thread until the worker has drained; return an exit code. Raises InvalidError."""
-        import_module("httpx")  # otherwise the first HTTP runs would wait for the import
+        if app.beat is None:
+            import_module("httpx")  # otherwise the first HTTP runs would wait for the import
         app.open_engine()
         app.join_release()
         self._controller = create_controller(app, lambda: self._report_ready(app))

@@ -28,3 +28,10 @@ def test_worker_imports_the_code_for_secrets_at_its_start_if_it_has_a_key(keys: 
     )
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert result.stdout == f"{bool(keys)}\n"
+
+
+@pytest.mark.slow
+def test_worker_without_workflows_does_not_import_their_definitions() -> None:
+    """They would take memory in every beat."""
+    code = "import sys, tocsin; tocsin.Worker(); print('tocsin.workflows.definitions' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"

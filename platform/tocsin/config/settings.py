@@ -582,7 +582,7 @@ class Settings(
         "`,` each call has one signature per key. Empty: calls are not signed.",
     )
     response_limit: int = Field(
-        8_388_608,
+        2 * json_body.VALUE_LIMIT,  # a response has other fields next to the value
         ge=0,
         le=1_073_741_824,
         description="Maximum bytes of an HTTP response that are decompressed, or evaluated by a poll.",

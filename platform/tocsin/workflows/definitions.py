@@ -16,7 +16,6 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from difflib import get_close_matches
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from types import MethodType
@@ -52,6 +51,10 @@ from tocsin.workflows.options import (
 )
 from tocsin.workflows.options import ActivityOptions as ActivityOptions
 from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
+from tocsin.workflows.registry import activities as activities
+from tocsin.workflows.registry import find as find
+from tocsin.workflows.registry import made_by_workflows
+from tocsin.workflows.registry import workflows as workflows
 from tocsin.workflows.values import data
 
 P = ParamSpec("P")
@@ -253,11 +256,6 @@ class Start(Generic[R]):
     kwargs: dict[str, Any]
 
 
-activities: dict[str, Activity[..., Any]] = {}
-workflows: dict[str, Workflow[..., Any]] = {}
-made_by_workflows: set[str] = set()  # names of the definitions inside workflows
-
-
 async def elsewhere(*args: Any, **kwargs: Any) -> Any:
     """Take the place of the function of an activity or a workflow that is called by its name."""
     raise TypeError("a workflow that is called by its name has no code here: start it with .child(…)")
@@ -317,24 +315,6 @@ def new_workflow(function: Callable[..., Any], name: str, options: dict[str, Any
     )
     _register(workflows, workflow)
     return workflow
-
-
-def find(registry: dict[str, Any], name: str) -> Any:
-    """Return the workflow or activity of this name. Raises OutsideError if it does not exist."""
-    if name not in registry:
-        kind_name, other_registry = (
-            ("workflow", activities) if registry is workflows else ("activity", workflows)
-        )
-        if name in other_registry:
-            raise OutsideError(
-                f"{name} is not a {kind_name}: it is defined with "
-                f"@{'activity' if registry is workflows else 'workflow'}"
-            )
-        fix = "add its module to TOCSIN_WORKFLOWS, or choose the pool of the workers that have it"
-        if similar := get_close_matches(name, registry, n=1, cutoff=0.9):
-            fix += f"; did you mean {similar[0]}?"
-        raise OutsideError(f"{kind_name} {name} is unknown in this process: {fix}")
-    return registry[name]
 
 
 def _is_method(function: Callable[..., Any]) -> bool:

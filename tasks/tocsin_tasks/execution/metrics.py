@@ -13,7 +13,7 @@ from tocsin.model.status import FINAL, RunStatus
 from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.attempts.records import Claimed, Ending
 from tocsin.telemetry.metrics import RESULTS, kind_label, run_ended
-from tocsin.workflows import definitions
+from tocsin.workflows import registry
 
 if TYPE_CHECKING:
     from tocsin_tasks.execution.attempts import Attempt
@@ -73,7 +73,7 @@ def ended(attempt: Attempt, status: RunStatus | None) -> None:
     if status in FINAL:
         run_ended(attempt.claimed.namespace, kind, status)
         # Only functions that this worker has, so that misspelled names add no series.
-        if (name := attempt.claimed.task.get(WORKFLOW, {}).get("name")) in definitions.workflows:
+        if (name := attempt.claimed.task.get(WORKFLOW, {}).get("name")) in registry.workflows:
             seconds = attempt.claimed.elapsed + clock.monotonic() - attempt.claimed_at
             _named(_WORKFLOW_DURATION, name, result).observe(seconds)
     _durations_of(kind, result).observe(clock.monotonic() - attempt.claimed_at)

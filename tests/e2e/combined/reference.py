@@ -159,7 +159,8 @@ class Model:
             if before[0] != (job.overlap != "allow", job.is_limited):
                 run.counted = job.overlap != "allow"
                 if run.state in ("overlap", "permit"):
-                    run.last.waits.append(("overlap" if run.state == "overlap" else "limit", self.now))
+                    until = self.now if run.released is None else run.released
+                    run.last.waits.append(("overlap" if run.state == "overlap" else "limit", until))
                     run.last.state, run.released = "due", None
         for run in job.runs.values() if fields.keys() & {"after", "paused"} else ():
             run.looked = self.now

@@ -187,6 +187,18 @@ def test_maintenance_excuses_a_redrive_that_was_cancelled_unsent(tocsin: Deploym
     assert tocsin.level("sync") == [(0, 0, 1)]
 
 
+def test_maintenance_is_not_blamed_on_an_overlap_policy_that_an_edit_removes(tocsin: Deployment) -> None:
+    tocsin.job("sync", "0 2 * * *", concurrency="queue")
+    tocsin.at(TWO - 2 * HOUR)
+    tocsin.set_maintenance(True)
+    tocsin.run_for("sync", TWO - 24 * HOUR, again=True)
+    tocsin.at(TWO - HOUR)
+    tocsin.on("sync", "PATCH", body={"concurrency": "allow"})
+    tocsin.set_maintenance(False)
+    tocsin.settle()
+    assert tocsin.why("sync", TWO - 24 * HOUR)["code"] == "maintenance"
+
+
 def test_retry_is_not_blamed_on_the_node(tocsin: Deployment) -> None:
     tocsin.job("sync", {"cron": "0 2 * * *", "jitter": "1m"}, "flaky", serviceLevel={"succeedWithin": "1h"})
     tocsin.at(TWO + MINUTE)

@@ -92,7 +92,7 @@ UPDATE runs x SET limited = r.counts OR (x.limited AND r.is_busy),
        account = CASE WHEN NOT (r.is_unsent AND (x.status = 'waiting' OR x.reason = 'limit')) THEN x.account
                       ELSE coalesce(x.account, '[]') || jsonb_build_object(
                           'wait', CASE WHEN x.reason = 'limit' THEN 'limit' ELSE 'overlap' END,
-                          'until', clock_timestamp()) END
+                          'until', least(r.fire_at, clock_timestamp())) END
 FROM judged r WHERE {_THAT_RUN}
 """
 
