@@ -7,11 +7,9 @@ from collections.abc import Callable
 import pytest
 from pytest_celery import CeleryTestSetup
 
-from tests.support.patience import PATIENCE
-from tests.support.rabbitmq import RabbitNode
+from tests.support.patience import PATIENCE, eventually
 from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
-from tocsin import clock
 
 pytestmark = pytest.mark.slow
 
@@ -88,23 +86,15 @@ def test_cold_shutdown_leaves_the_run_to_another_worker(
 
 
 @pytest.mark.long
-def test_unacknowledged_message_goes_to_another_worker(
-    celery_setup: CeleryTestSetup,
-    publish: Publish,
-    table: Table,
-    receiver: Receiver,
-    rabbitmq_of_its_own: RabbitNode,
+def test_waiting_run_goes_to_another_worker(
+    celery_setup: CeleryTestSetup, publish: Publish, table: Table, receiver: Receiver
 ) -> None:
-    """The first worker's only slot is taken, so it holds the second run's message when it dies."""
+    """The first worker's only slot is taken, so it has put the second run aside when it dies."""
     held, waiting = (table.run(table.job(f"{receiver.url}/{path}")) for path in ("hold", "ok"))
     publish(held)
     receiver.wait_for()
     publish(waiting)
-    vhost = celery_setup.broker.config()["url"].rpartition("/")[2]
-    list_command = ("list_queues", "--vhost", vhost, "--no-table-headers", "messages_unacknowledged")
-    end = clock.monotonic() + PATIENCE
-    while "1" not in rabbitmq_of_its_own.ctl(*list_command).split():
-        assert clock.monotonic() < end, "no worker holds it"
+    eventually(lambda: table.conn.execute("SELECT FROM overflow").rowcount)
     first, second = celery_setup.worker_cluster
     first.kill()
     assert table.read(waiting) == "queued"
