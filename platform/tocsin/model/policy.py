@@ -119,7 +119,12 @@ def may_retry(policy: RetryPolicy, attempt: int, failure: Failure, elapsed: floa
 
 def is_unrepeatable(stored: Mapping[str, Any] | None) -> bool:
     """Return whether a stored retry policy forbids another attempt after one whose outcome is unknown."""
-    return not may_retry(read_policy(stored), 1, Failure(reason=Reason.LEASE_EXPIRED))
+    return _is_unrepeatable(msgspec.json.encode(stored or {}))
+
+
+@lru_cache(1000)
+def _is_unrepeatable(text: bytes) -> bool:
+    return not may_retry(_parsed_policy(text), 1, Failure(reason=Reason.LEASE_EXPIRED))
 
 
 def decide_retry(

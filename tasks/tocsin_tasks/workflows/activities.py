@@ -20,7 +20,7 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
 from math import inf
@@ -167,6 +167,7 @@ class ActivityRunner(Runner):
     ) -> None:
         """`host_loop` is the loop of the application that contains the worker, and runs its async activities."""
         self._catalog, self._host_loop = catalog, host_loop
+        self._is_async: dict[str, bool] = {}  # by activity
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self.values = codec.load(settings.workflow_codec, strict=True)
@@ -176,10 +177,9 @@ class ActivityRunner(Runner):
 
     def needs_thread(self, name: str) -> bool:
         """Return whether an activity may occupy a thread. With Django, an async one has a thread and a connection."""
-        is_async = self._catalog.has_activity(name) and inspect.iscoroutinefunction(
-            self._catalog.activity(name).function
-        )
-        return not is_async or uses_django()
+        if name not in self._is_async and self._catalog.has_activity(name):
+            self._is_async[name] = inspect.iscoroutinefunction(self._catalog.activity(name).function)
+        return not self._is_async.get(name) or uses_django()
 
     def _journal_of(self, key: RunKey) -> Journal:
         return self.journals[self._shards.shard_of(key.partition)]
@@ -302,9 +302,10 @@ class ActivityRunner(Runner):
         if self._host_loop is not None and _is_async(activity.function):
             function = partial(_call_on, self._host_loop, function)
         try:
-            async with (
-                own_django_thread() if uses_django() and _is_async(activity.function) else nullcontext()
-            ):
+            if uses_django() and _is_async(activity.function):
+                async with own_django_thread():
+                    result = await activity.execute(task, function)
+            else:
                 result = await activity.execute(task, function)
             return await self._with_codec(self._success, result)
         except _RaisedError as raised:

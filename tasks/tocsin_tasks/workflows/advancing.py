@@ -201,6 +201,8 @@ class Advancer:
         if status is not RunStatus.RUNNING:
             raise LeaseLostError("the lease of the workflow was lost")
         await self._reader.progressed()
+        if not page.is_incomplete:
+            return page
         return await self._reader.completed(page, HistoryRequest(key=claimed.lease.key, after=-1))
 
 

@@ -22,7 +22,7 @@ from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.values import tagged_form
 from tocsin.workflows.values.declared import declared_by
-from tocsin.workflows.values.decoding import decode, decode_result, invalid
+from tocsin.workflows.values.decoding import decode, decode_result, invalid, is_of_plain_type
 from tocsin.workflows.values.encoding import encode, refuse_secrets
 from tocsin.workflows.values.encoding import is_accepted as is_accepted
 from tocsin.workflows.values.plain_json import field_values, is_simple, objects_in
@@ -132,7 +132,11 @@ def _has_union(annotation: Any) -> bool:
 def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
     """Return the arguments with the types of the function's annotations. Raises TypeError, ValueError."""
     signature = signature_of(function)
-    args, kwargs, types = fresh(values.get("args", ())), values.get("kwargs"), signature.types
+    args, kwargs, types = values.get("args", ()), values.get("kwargs"), signature.types
+    is_positional, names = not kwargs and len(args) == signature.plain_count, signature.parameters.parameters
+    if is_positional and all(map(is_of_plain_type, map(types.get, names), args)):
+        return list(args), {}
+    args = fresh(args)
 
     def typed(name: str, value: Any) -> Any:
         try:
@@ -140,8 +144,8 @@ def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[lis
         except ValidationError as error:
             raise invalid(error, f"argument {name}") from None
 
-    if not kwargs and len(args) == signature.plain_count:
-        return list(map(typed, signature.parameters.parameters, args)), {}
+    if is_positional:
+        return list(map(typed, names, args)), {}
     bound = signature.parameters.bind(*args, **fresh(kwargs or {}))
     bound.arguments.update({name: typed(name, value) for name, value in bound.arguments.items()})
     return list(bound.args), dict(bound.kwargs)

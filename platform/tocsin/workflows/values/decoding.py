@@ -23,7 +23,7 @@ from tocsin.workflows.values.plain_json import (
 
 def decode(annotation: Any, value: Any) -> Any:
     """Return an argument with its types. Raises ValueError."""
-    if _is_of_plain_type(annotation, value):
+    if is_of_plain_type(annotation, value):
         return value
     if isinstance(value, dict) and value.keys() == {TYPED}:
         declared, text = declared_by(annotation), str(value[TYPED])
@@ -38,10 +38,10 @@ def decode(annotation: Any, value: Any) -> Any:
 
 def decode_result(annotation: Any, value: Any) -> Any:
     """Return a result with its types. Raises ValueError."""
-    return value if _is_of_plain_type(annotation, value) else _received(annotation, value, validated_result)
+    return value if is_of_plain_type(annotation, value) else _received(annotation, value, validated_result)
 
 
-def _is_of_plain_type(annotation: Any, value: Any) -> bool:
+def is_of_plain_type(annotation: Any, value: Any) -> bool:
     """Return whether a simple value has exactly the annotated type, so that it needs no validation."""
     return type(value) is annotation and is_simple(value)
 

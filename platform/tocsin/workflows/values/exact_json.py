@@ -33,6 +33,8 @@ def with_text(document: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the document for a jsonb column, with the text of the fields that are long or would change."""
     fields, texts = dict(document), []
     for name, value in document.items():
+        if type(value) is int or (type(value) is str and name not in _VALUES and "\0" not in value):
+            continue  # most fields, so they are spared the calls
         if name in _VALUES and value and len(text := encode_json(value)) > TEXT_ONLY_BYTES:
             del fields[name]
             texts.append(b'"%b":%b' % (name.encode(), text))
