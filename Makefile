@@ -67,6 +67,7 @@ docs: services $(VENV)/.test ## Generate from the code: the reference pages, the
 	@$(BIN)/python ops/python_reference.py > $(VENV)/page && cp $(VENV)/page docs/reference/python-reference.md
 	@PYTHONPATH=. $(BIN)/python ops/schema_page.py > $(VENV)/page && cp $(VENV)/page docs/internals/schema.sql
 	@$(BIN)/python ops/chart_task_kinds.py > $(VENV)/page && cp $(VENV)/page ops/helm/tocsin/task_kinds.json
+	@cp ops/prometheus/alerts.yml ops/helm/tocsin/files/
 	@$(BIN)/python ops/grafana/dashboard.py > $(VENV)/page && cp $(VENV)/page ops/grafana/tocsin.json
 
 site: $(VENV)/.test ## Build the manual as a site in build/site; read it with `python3 -m http.server -d build/site`

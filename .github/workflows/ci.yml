@@ -17,16 +17,19 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The tests unpack Debian's packages, and start their own Docker engine.
+    # The tests unpack Debian's packages, and start their own Docker engine. That engine needs the host's cgroup namespace:
+    # the root of a private one has processes, so cgroup v2 passes no memory controller to the groups below it.
     container:
       image: python:${{ matrix.python }}-bookworm
-      options: --privileged --init --shm-size 8g --volume /tmp
+      options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
     strategy:
       fail-fast: false
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v4
+      # The checkout belongs to the runner's user, and the action trusts it only during its own step.
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.python == '3.11' && '.ci/run' || 'make test' }}
 
   # The tests need Linux, so this job installs as `make dev` does, and runs a job and a workflow on `tocsin dev`.
@@ -57,7 +60,7 @@ jobs:
     timeout-minutes: 75 # the installation, and an hour for the step
     container:
       image: python:3.11-bookworm
-      options: --privileged --init --shm-size 8g --volume /tmp
+      options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
     strategy:
       fail-fast: false
       matrix:
@@ -81,6 +84,7 @@ jobs:
           - mutant
     steps:
       - uses: actions/checkout@v4
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
       - run: make release-check ARGS="--only ${{ matrix.steps }}"
       - if: failure()

@@ -1,4 +1,4 @@
-"""The command `tocsin`, and `python -m tocsin_cli`. Of the command line, tocsin-client has only this module."""
+"""The command `tocsin`, and `python -m tocsin_cli`. tocsin-client has this module, but none of the commands."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import shutil
 import sys
 from typing import NoReturn
 
+import tocsin_cli.installation  # noqa: F401  (refuses mixed versions)
 from tocsin.client_package import FullPackageError
 
 

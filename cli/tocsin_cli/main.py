@@ -17,6 +17,7 @@ import typer
 import typer.core
 from typer.main import get_command
 
+import tocsin_cli.installation  # noqa: F401  (refuses mixed versions)
 from tocsin.config.variables import export_variable_files
 from tocsin_cli.command_table import LazyGroup
 from tocsin_cli.exits import ExitCode

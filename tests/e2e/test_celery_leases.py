@@ -11,10 +11,11 @@ from celery import chord
 from canvas_shop import QUEUES
 from tests.e2e.celery_shop import APP, Shop
 from tests.support import previous
-from tests.support.paths import APPS, ROOT
+from tests.support.paths import APPS
 from tests.support.patience import PATIENCE, eventually
 from tests.support.platform import Platform
 from tests.support.relay import Relay
+from tests.support.tools import install_track
 from tocsin import durable
 from tocsin.client import WorkflowFailedError
 from tocsin.config import topology
@@ -213,8 +214,8 @@ def test_steps_wait_for_a_worker_with_the_broker_of_their_app(shop):
 
 
 @pytest.mark.slow
-def test_hooks_of_two_packages_work_together(shop):
-    env = {"PYTHONPATH": f"{ROOT / 'track'}:{APPS}", "CANVAS_TWO_PACKAGES": "1"}
+def test_hooks_of_two_packages_work_together(shop, tmp_path):
+    env = {"PYTHONPATH": f"{install_track(tmp_path / 'track')}:{APPS}", "CANVAS_TWO_PACKAGES": "1"}
     shop.worker(**APP, **env)
     with shop.celery_worker(**env) as worker:
         shop.open_gates("twice")

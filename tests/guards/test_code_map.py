@@ -67,7 +67,7 @@ def test_every_folder_and_large_module_is_on_the_map() -> None:
         path
         for package in PACKAGES.values()
         for path in package.rglob("*.py")
-        if path.parent.name not in ("versions", "tocsin_track")
+        if path.parent.name != "versions"
     ]
     assert {path.parent for path in modules} - {path.parent for path in named} == set()
     assert {path for path in modules if path.read_text().count("\n") > LARGE_MODULE_LINES} - named == set()

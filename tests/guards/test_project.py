@@ -11,7 +11,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.guards.sources import all_modules, imports
+from tests.guards.sources import all_modules, imports, tracked
 from tests.support.paths import ROOT
 from tocsin import __version__
 from tocsin.library_versions import LIBRARIES, requirement_of
@@ -77,3 +77,16 @@ def test_version_is_the_same_everywhere() -> None:
     track = tomllib.loads((ROOT / "track/pyproject.toml").read_text())["project"]
     newest_entry = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
     assert {PROJECT["version"], CLIENT["version"], track["version"], newest_entry} == {__version__}
+
+
+def test_source_has_no_symbolic_links() -> None:
+    """On Windows, Git checks a link out as a text file that contains the link's target."""
+    assert [path for path in tracked("*") if path.is_symlink()] == []
+
+
+@pytest.mark.parametrize(
+    ("copy", "original"),
+    [("client/LICENSE", "LICENSE"), ("ops/helm/tocsin/files/alerts.yml", "ops/prometheus/alerts.yml")],
+)
+def test_copy_equals_its_original(copy: str, original: str) -> None:
+    assert (ROOT / copy).read_text() == (ROOT / original).read_text(), f"run cp {original} {copy}"

@@ -36,3 +36,9 @@ def uv(*arguments: str | Path) -> None:
 def install_packages(directory: Path, *requirements: str | Path) -> None:
     """Install Python packages into a directory for PYTHONPATH."""
     uv("pip", "install", "--python", sys.executable, "--target", directory, *requirements)
+
+
+def install_track(directory: Path) -> Path:
+    """Install tocsin-track alone into a directory for PYTHONPATH, and return the directory."""
+    install_packages(directory, "--no-deps", "--reinstall", ROOT / "track")
+    return directory

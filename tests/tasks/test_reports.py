@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from tocsin_tasks.celery_tasks.reports import Report
+from tocsin_tasks.celery_tasks.tracking.reports import Report
 
 
 @pytest.mark.parametrize("first_status", [200, 301, 302, 303, 307, 503])

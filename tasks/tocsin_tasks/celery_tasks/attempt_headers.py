@@ -13,7 +13,7 @@ from tocsin.model.tasks.celery_task import RESULT_HEADER, RETRIES_EXCEEDED, RUN_
 from tocsin.security.callback_token import callback_token, probe_token
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
-from tocsin_tasks.celery_tasks.headers import ATTEMPT_HEADER, TOKEN_HEADER, URL_HEADER
+from tocsin_tasks.celery_tasks.tracking.headers import ATTEMPT_HEADER, TOKEN_HEADER, URL_HEADER
 
 _DEFAULT_ATTEMPTS = RetryPolicy().max_attempts
 

@@ -33,13 +33,13 @@ from tocsin.model.status import NOT_STOPPED, Reason
 from tocsin.store.attempts.records import Claimed, SentTask
 from tocsin.store.runs.output import Output
 from tocsin.store.shards import Shard
-from tocsin_tasks.celery_tasks import outcomes
-from tocsin_tasks.celery_tasks.connections import REQUEST_SECONDS
 from tocsin_tasks.celery_tasks.current_rows import renew_connections
-from tocsin_tasks.celery_tasks.delayed import utc
-from tocsin_tasks.celery_tasks.reporter import RETRY_SECONDS
-from tocsin_tasks.celery_tasks.reports import RETRY_PAUSE, api_problem
-from tocsin_tasks.celery_tasks.steps import change_marker
+from tocsin_tasks.celery_tasks.tracking import outcomes
+from tocsin_tasks.celery_tasks.tracking.connections import REQUEST_SECONDS
+from tocsin_tasks.celery_tasks.tracking.delayed import utc
+from tocsin_tasks.celery_tasks.tracking.reporter import RETRY_SECONDS
+from tocsin_tasks.celery_tasks.tracking.reports import RETRY_PAUSE, api_problem
+from tocsin_tasks.celery_tasks.tracking.steps import change_marker
 from tocsin_tasks.execution.outcome import Failed, Outcome, Resume, Succeeded, failed
 
 T = TypeVar("T")

@@ -20,9 +20,9 @@ from tocsin.model.duration import Document
 from tocsin.store.runs.output import Output
 from tocsin.workflows.celery_canvas import celery_values
 from tocsin_tasks.celery_tasks import destinations
-from tocsin_tasks.celery_tasks.headers import BROKER_HEADER
-from tocsin_tasks.celery_tasks.recording import broker_address, payload_bytes, record
-from tocsin_tasks.celery_tasks.steps import RESULT_TASK
+from tocsin_tasks.celery_tasks.tracking.headers import BROKER_HEADER
+from tocsin_tasks.celery_tasks.tracking.recording import broker_address, payload_bytes, record
+from tocsin_tasks.celery_tasks.tracking.steps import RESULT_TASK
 
 # Headers that belong to one task, and that the hook's own tasks do not take over.
 _OF_TASK = {

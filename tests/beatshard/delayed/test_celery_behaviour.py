@@ -16,7 +16,7 @@ from kombu.common import Broadcast
 
 from tests.beatshard.delayed.conftest import DAY, Shop, only_rabbitmq, only_redis
 from tests.support.patience import PATIENCE
-from tocsin_tasks.celery_tasks.delayed import MAX_BODY_BYTES
+from tocsin_tasks.celery_tasks.tracking.delayed import MAX_BODY_BYTES
 
 
 def calls(app, now):

@@ -16,7 +16,7 @@ from tocsin.config import queues
 from tocsin.model.access import TEAM_PATTERN
 from tocsin.store.delayed.parking import ParkedTask
 from tocsin.store.delayed.releasing import DueTask
-from tocsin_tasks.celery_tasks import delayed as hook
+from tocsin_tasks.celery_tasks.tracking import delayed as hook
 
 HEADERS = {"id": "a", "task": "same", "retries": 0, "argsrepr": "()", "kwargsrepr": "{}"}
 VALID = {

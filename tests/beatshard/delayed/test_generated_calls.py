@@ -13,7 +13,8 @@ import pytest
 from kombu import Connection
 
 from tests.beatshard.delayed.conftest import DAY, Shop
-from tests.support.paths import APPS, ROOT
+from tests.support.paths import APPS
+from tests.support.tools import install_track
 
 OF_THE_TEST = "task_id LIKE 'generated-%'"
 
@@ -76,8 +77,10 @@ def compare(shop: Shop, other_broker: str, seed: int, python: Path | str, env: d
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 10))
-def test_same_tasks_arrive_with_and_without_the_hook(shop: Shop, other_broker: str, seed: int) -> None:
-    compare(shop, other_broker, seed, sys.executable, {"PYTHONPATH": str(ROOT / "track")})
+def test_same_tasks_arrive_with_and_without_the_hook(
+    shop: Shop, other_broker: str, seed: int, tmp_path: Path
+) -> None:
+    compare(shop, other_broker, seed, sys.executable, {"PYTHONPATH": str(install_track(tmp_path / "track"))})
 
 
 @pytest.mark.long

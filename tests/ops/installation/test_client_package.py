@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
+import tarfile
 import zipfile
 from collections.abc import Callable
 from pathlib import Path
@@ -117,3 +119,24 @@ def test_files_equal_those_of_the_full_package(environment: Path, installed: Pat
         names = [name for name in wheel.namelist() if ".dist-info/" not in name]
         assert len(names) > 100
         assert [name for name in names if wheel.read(name) != (installed / name).read_bytes()] == []
+
+
+@pytest.mark.parametrize("older", ["tocsin", "tocsin_client"])
+def test_command_refuses_mixed_versions(
+    environment: Path, installed: Path, tmp_path: Path, older: str
+) -> None:
+    """The client is installed last, so its files replace those of the full package."""
+    folder = shutil.copytree(installed, tmp_path / "packages")
+    with zipfile.ZipFile(next(environment.glob("*.whl"))) as wheel:
+        wheel.extractall(folder)
+    command = [sys.executable, "-m", "tocsin_cli", "--version"]
+    subprocess.run(command, cwd=folder, check=True)
+
+    next(folder.glob(f"{older}-*.dist-info")).rename(folder / f"{older}-0.5.0.dist-info")
+    module = "tocsin_cli/main.py" if older == "tocsin" else "tocsin_cli/__main__.py"
+    with tarfile.open(ROOT / "tests/data/previous/7b7bb463.tar.gz") as release:
+        (folder / module).write_bytes(release.extractfile(f"cli/{module}").read())
+    result = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    assert result.returncode == 1
+    assert f"{older.replace('_', '-')} 0.5.0 " in result.stderr
+    assert result.stderr.endswith("then install only tocsin.\n")

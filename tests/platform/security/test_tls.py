@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.paths import ROOT
 from tocsin.security.tls import verifying_context
-from tocsin_tasks.celery_tasks import connections
+from tocsin_tasks.celery_tasks.tracking import connections
 
 
 def test_strict_default_of_python_3_13_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,14 +14,14 @@ import pytest
 from celery import Celery, chain, chord, group
 
 import tocsin_tasks
-from tests.support.paths import ROOT
 from tests.support.processes import team_worker
+from tests.support.tools import install_track
 from tests.support.workflows import Shop, result
 from tocsin import durable, workflow
 from tocsin.testing import Environment
 from tocsin.workflows.canvas import canvas
 from tocsin.workflows.testing import no_worker, run
-from tocsin_tasks.celery_tasks.recording import record
+from tocsin_tasks.celery_tasks.tracking.recording import record
 
 PROJECT = """
     import os
@@ -231,10 +231,11 @@ def test_own_retries_are_multiplied_only_on_request(options, executions) -> None
     )
 
 
-def test_hooks_of_two_packages_wrap_celery_once() -> None:
+@pytest.mark.slow
+def test_hooks_of_two_packages_wrap_celery_once(tmp_path) -> None:
     program = """
         from celery import Celery
-        from tocsin_tasks.celery_tasks import recording as full
+        from tocsin_tasks.celery_tasks.tracking import recording as full
         from tocsin_track import recording as light
 
         signature, methods = Celery(broker="memory://").signature("task"), set()
@@ -243,4 +244,4 @@ def test_hooks_of_two_packages_wrap_celery_once() -> None:
             methods.add(Celery.send_task)
         assert len(methods) == 1
     """
-    subprocess.run([sys.executable, "-c", textwrap.dedent(program)], cwd=ROOT / "track", check=True)
+    subprocess.run([sys.executable, "-c", textwrap.dedent(program)], cwd=install_track(tmp_path), check=True)

@@ -74,7 +74,7 @@ def unpack(payload: list[Any], app: Any) -> Any:
     """Return a task's result as the result backend of this app would."""
     if payload[0] == _JSON or app is None:
         return decode(of_payload(payload))
-    return import_module("tocsin_tasks.celery_tasks.recording").unpack(payload, app)
+    return import_module("tocsin_tasks.celery_tasks.tracking.recording").unpack(payload, app)
 
 
 def to_result(value: Any) -> Any:

@@ -1,7 +1,7 @@
 """Hooks of a Celery app: `track(app)` reports what happens to its tasks, and `delay(app)` stores delayed tasks.
 
-The package needs Celery and the standard library only. `tocsin_tasks.celery_tasks` has a link to each of its files,
-and `tracking` there is this one.
+tocsin-track installs this folder as `tocsin_track`. It therefore needs only Celery and the standard library, and
+its modules import each other by relative names.
 """
 
 from __future__ import annotations

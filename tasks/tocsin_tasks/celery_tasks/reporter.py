@@ -1,1 +1,0 @@
-../../../track/tocsin_track/reporter.py
