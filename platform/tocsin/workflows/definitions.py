@@ -34,6 +34,7 @@ from typing import (
 )
 
 from tocsin.workflows import captures
+from tocsin.workflows import registry as _registry
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.errors import OutsideError, PermanentError
 from tocsin.workflows.event_loop.loop import Wrapper
@@ -51,10 +52,8 @@ from tocsin.workflows.options import (
 )
 from tocsin.workflows.options import ActivityOptions as ActivityOptions
 from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
-from tocsin.workflows.registry import activities as activities
 from tocsin.workflows.registry import find as find
 from tocsin.workflows.registry import made_by_workflows
-from tocsin.workflows.registry import workflows as workflows
 from tocsin.workflows.values import data
 
 P = ParamSpec("P")
@@ -254,6 +253,10 @@ class Start(Generic[R]):
     workflow: Workflow[..., R]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+
+
+activities: dict[str, Activity[..., Any]] = _registry.activities
+workflows: dict[str, Workflow[..., Any]] = _registry.workflows
 
 
 async def elsewhere(*args: Any, **kwargs: Any) -> Any:

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin.workflows.errors import OutsideError
 
-if TYPE_CHECKING:
-    from tocsin.workflows.definitions import Activity, Workflow
-
-activities: dict[str, Activity[..., Any]] = {}
-workflows: dict[str, Workflow[..., Any]] = {}
+activities: dict[str, Any] = {}  # `definitions.Activity`
+workflows: dict[str, Any] = {}  # `definitions.Workflow`
 made_by_workflows: set[str] = set()  # names of the definitions inside workflows
 
 
