@@ -108,4 +108,4 @@ def _replaced_task(
 
 def _hook(module: str) -> Any:
     """Return a module of the hook. All of tocsin's packages with workflows contain it, and it needs only Celery."""
-    return import_module(f"tocsin_tasks.celery_tasks.{module}")
+    return import_module(f"tocsin_tasks.celery_tasks.tracking.{module}")
