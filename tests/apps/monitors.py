@@ -4,6 +4,7 @@ import os
 from contextlib import ExitStack
 
 import sentry_sdk
+from opentelemetry import context
 from opentelemetry.instrumentation.celery import CeleryInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from sentry_sdk.integrations.celery import CeleryIntegration
@@ -30,6 +31,8 @@ def switch_on(**sentry_options) -> ExitStack:
 
         ddtrace.patch(celery=True)
     stack = ExitStack()
+    # The instrumentor never ends the span of a sent task that the current app lacks.
+    stack.callback(context.detach, context.attach(context.get_current()))
     stack.callback(sentry_sdk.get_global_scope().set_client, None)
     stack.callback(sentry_sdk.get_client().close)
     stack.callback(CeleryInstrumentor().uninstrument)

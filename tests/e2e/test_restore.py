@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -73,13 +74,15 @@ class Archived:
         ((segment,),) = platform.database.execute("SELECT pg_walfile_name(pg_switch_wal())").fetchall()
         platform.wait((self.wal / segment).exists)
 
-    def lose_and_restore(self, moment: datetime) -> None:
-        """Discard the data directory and restore from the backup and the archive."""
+    def lose_and_restore(self, moment: datetime) -> float:
+        """Discard the data directory and restore from the backup and the archive; return the time of the loss."""
         self.server.stop()
+        lost_at = time.time()
         name = f"restored-{uuid4().hex[:8]}"
         data = self._home(name) / "postgres"
         assert script("restore.sh", self._place / "base", self.wal, moment.isoformat(), data) == ""
         self.server = self._started(name)
+        return lost_at
 
     def usual_standby(self) -> StockPostgres:
         """Start a standby that `pg_basebackup -R` has made, and that archives after its promotion."""
@@ -137,12 +140,15 @@ def judge(
     known = {run["runId"] for run in runs}
     assert known - calls.keys() == set(), "missed"
     forgotten = calls.keys() - known
-    assert all(lost[0] < calls[key][0].seconds < lost[1] for key in forgotten), "a run that nobody knows"
+    earliest, latest = lost[0] - 1, lost[1] + 1  # a call arrives a moment after its claim
+    assert all(earliest < calls[key][0].seconds < latest for key in forgotten), "a run that nobody knows"
     again = {key for key in known if len(calls[key]) > 1}
     assert again & ended == set(), "a run that had ended ran again"
     for key in again:
-        before = [call for call in calls[key] if call.seconds < lost[1]]
-        assert (len(before), len(calls[key])) == (1, 2), f"{key} ran again for no reason"
+        first, second, *further = (call.seconds for call in calls[key])
+        assert (first < latest, second > lost[1], further) == (True, True, []), (
+            f"{key} ran again for no reason"
+        )
     check_each_second_ran_once(run["runId"] for run in runs if run["origin"] == "schedule")
     return Counter(known=len(known), again=len(again), forgotten=len(forgotten))
 
@@ -180,8 +186,7 @@ def test_restored_database_resumes_from_its_restore_point(
         platform.trigger(by_hand)
         receiver.wait_for_more(40)
         postgres.wait_for_archive(platform)
-        postgres.lose_and_restore(moment)
-        gone = receiver.requests()[-1].seconds
+        lost_at = postgres.lose_and_restore(moment)
         # The node, the worker and the API were never stopped.
         platform.connect()
         receiver.wait_for_more(80)
@@ -191,7 +196,7 @@ def test_restored_database_resumes_from_its_restore_point(
             "SELECT job_id, scheduled_at FROM runs WHERE finished_at <= %s", (moment,)
         )
         ended = {str(RunKey(job, to_micros(at))) for job, at in rows}
-        seen = judge(receiver.requests(), runs, ended, (moment.timestamp() - 1, gone + 1))
+        seen = judge(receiver.requests(), runs, ended, (moment.timestamp(), lost_at))
         print(dict(seen))
         assert min(seen["forgotten"], seen["again"]) > 0, "nothing was lost: the test shows nothing"
 
