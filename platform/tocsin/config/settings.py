@@ -79,7 +79,7 @@ class WorkflowSettings(BaseSettings):
         "with TOCSIN_API_URL and TOCSIN_TOKEN: docs/guides/transactions.md.",
     )
     workflow_slots: int = Field(
-        100,
+        140,  # of which one workflow or activity of the default tier gets about 100
         ge=1,
         le=10_000,
         description="Concurrent activities, and concurrent workflow tasks, of one worker process. "

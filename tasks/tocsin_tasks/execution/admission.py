@@ -35,9 +35,10 @@ class Slot:
 
 
 @cache
-def _rank(queue: str) -> int:
+def _ranks(queue: str) -> tuple[int, ...]:
+    """Return the ranks of the higher tiers, and then the rank of the queue's own tier."""
     tier = parse_queue(queue)[0]
-    return _TIERS.index(Tier(tier) if tier in _TIERS else Tier.DEFAULT)
+    return tuple(range(_TIERS.index(Tier(tier) if tier in _TIERS else Tier.DEFAULT) + 1))
 
 
 class Admission:
@@ -53,7 +54,7 @@ class Admission:
     ) -> None:
         """Leave slots to the higher tiers among `queues`. `max_per_target` is by kind of task."""
         self.slots = self._free = slots
-        ranks = {_rank(queue) for queue in queues}
+        ranks = {_ranks(queue)[-1] for queue in queues}
         step, urgent = int(slots * TIER_RESERVE + 0.5), int(slots * URGENT_RESERVE + 0.5) * has_urgent_kinds
         # By rank: slots that are free for this tier together with the lower ones.
         self._tier_room = [
@@ -73,18 +74,25 @@ class Admission:
 
     def room(self, queue: str, kind: str) -> int:
         """Return the number of slots that are free for the runs of this queue and kind."""
-        if kind in _URGENT_KINDS:
-            return self.free
-        return max(0, min(self.free, *self._tier_room[: _rank(queue) + 1]))
+        room = self._free if self._is_available else 0
+        if kind not in _URGENT_KINDS:
+            for rank in _ranks(queue):
+                if self._tier_room[rank] < room:
+                    room = self._tier_room[rank]
+        return room if room > 0 else 0
 
     def has_room(self, line: Line) -> bool:
         """Return whether a run of this line may begin."""
-        room = self.room(line.queue, line.kind)
-        if not room or line.target in ("", UNKNOWN_TARGET):
+        queue, kind, target = line
+        room = self.room(queue, kind)
+        if not room or not target or target == UNKNOWN_TARGET:
             return room > 0
-        held = self._held.get(line.target, 0) + self._held.get(UNKNOWN_TARGET, 0)
-        limit = min(self._max_per_target.get(line.kind, inf), self._lowered_limits.get(line.target, inf))
-        return held < min(SLOTS_PER_FREE_SLOT * room, limit)
+        held = self._held.get(target, 0) + self._held.get(UNKNOWN_TARGET, 0)
+        return (
+            held < SLOTS_PER_FREE_SLOT * room
+            and held < self._max_per_target.get(kind, inf)
+            and held < self._lowered_limits.get(target, inf)
+        )
 
     def fits(self, count: int, queues: Collection[str]) -> bool:
         """Return whether this many runs of these queues stay within all limits, whatever their targets are."""
@@ -122,7 +130,7 @@ class Admission:
     def release(self, slot: Slot) -> None:
         """Free a slot."""
         self._count(slot, -1)
-        while len(self._returning) > max(0, -self._free):
+        while self._returning and len(self._returning) > -self._free:
             if not (turn := self._returning.popleft()).done():
                 turn.set_result(None)
         self._notify()
@@ -167,7 +175,7 @@ class Admission:
 
     def _count(self, slot: Slot, change: int) -> None:
         self._free -= change
-        for rank in range(_rank(slot.queue) + 1):
+        for rank in _ranks(slot.queue):
             self._tier_room[rank] -= change
         self._count_target(slot.target, change)
 

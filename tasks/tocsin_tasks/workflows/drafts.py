@@ -14,6 +14,8 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Any
 
+from msgspec import structs
+
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.history.events import (
@@ -55,14 +57,41 @@ class Draft:
     def parts(self, workflow: Execution) -> list[WorkflowTask]:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
         events = _with_late_signals(self.events, self.unread) if self.unread else self.events
-        is_over, mailbox = workflow.is_over, workflow.mailbox
+        size, forget = 0, 0
+        for event in events:
+            size += event.size
+            if event.kind is Kind.CONTINUED:
+                forget = workflow.began_before
+        for run in self.child_runs:
+            size += json_size(run.definition)
+        whole = WorkflowTask(
+            history=self.history,
+            events=tuple(events),
+            child_runs=tuple(self.child_runs),
+            size=size,
+            emitted=tuple(self.emitted),
+            consumed=tuple(self.consumed),
+            unread=tuple(self.unread),
+            wake_at=workflow.wakes_at,
+            previous_wake_at=self.previous_wake_at,
+            forget=forget,
+            cancelled_rows=_rows_of(workflow.pending) if workflow.is_over else 0,
+        )
+        return (
+            [whole]
+            if len(events) <= MAX_PART_EVENTS and size < MAX_PART_BYTES
+            else self._divide(whole, workflow)
+        )
+
+    def _divide(self, whole: WorkflowTask, workflow: Execution) -> list[WorkflowTask]:
+        events, is_over, mailbox = list(whole.events), workflow.is_over, workflow.mailbox
         run_sizes = {run.seq: json_size(run.definition) for run in self.child_runs}
-        sizes = [event.size + (run_sizes.get(event.seq, 0) if run_sizes else 0) for event in events]
+        sizes = [event.size + run_sizes.get(event.seq, 0) for event in events]
         bounds = self._bounds(
             events, sizes, may_be_undone=is_over and bool(mailbox.signals or mailbox.updates)
         )
         runs = self._runs_by_part(bounds, is_over) if len(bounds) > 2 else [self.child_runs]
-        continued = any(event.kind is Kind.CONTINUED for event in events)
+        earlier = structs.replace(whole, unread=(), forget=0, cancelled_rows=0)
         parts, emitted = [], self.emitted
         for (start, end), child_runs in zip(pairwise(bounds), runs, strict=True):
             part, is_last = events[start:end], end == len(events)
@@ -76,18 +105,14 @@ class Draft:
             )
             items, emitted = emitted[:count], emitted[count:]
             parts.append(
-                WorkflowTask(
+                structs.replace(
+                    whole if is_last else earlier,
                     history=self.history + start,
                     events=tuple(part),
                     child_runs=tuple(child_runs),
                     size=sum(sizes[start:end]),
                     emitted=tuple(items),
-                    consumed=() if start else tuple(self.consumed),
-                    unread=tuple(self.unread) if is_last else (),
-                    wake_at=workflow.wakes_at,
-                    previous_wake_at=self.previous_wake_at,
-                    forget=workflow.began_before if continued and is_last else 0,
-                    cancelled_rows=_rows_of(workflow.pending) if is_over and is_last else 0,
+                    consumed=() if start else whole.consumed,
                 )
             )
         return parts
@@ -97,8 +122,6 @@ class Draft:
 
         The script of a repair is not divided, nor is a last step that a message may undo.
         """
-        if len(events) <= MAX_PART_EVENTS and sum(sizes) < MAX_PART_BYTES:
-            return [0, len(events)]
         earliest = 0
         if any(event.kind is Kind.REPAIR for event in self.consumed):
             earliest = next((n for n, event in enumerate(events) if "timers" in event.data), len(events))

@@ -18,14 +18,14 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from math import inf
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
 from tocsin import clock
 from tocsin.ids import own_run
 from tocsin.model.policy import is_unrepeatable
-from tocsin.model.tasks.task_kinds import ACTIVITY, admission_target
+from tocsin.model.tasks.task_kinds import ACTIVITY, MAX_TARGET_CHARS
 from tocsin.store.attempts.overflow import Line
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun
@@ -95,12 +95,14 @@ class LocalActivities:
             local = [child for child in local if _is_quick(child)]
         if len(local) + len(self._running) > MAX_LOCAL or not (local := list(filter(self._admit, local))):
             return children
-        self._ready = [replace(child, token=uuid4()) for child in local]
+        # Derived, because `uuid4` releases the GIL, which splits the batches that pass between the threads.
+        token = self._workflow.claimed.lease.token.int
+        self._ready = [replace(child, token=UUID(int=token ^ child.seq)) for child in local]
         return [] if len(local) == len(children) else [child for child in children if child not in local]
 
     def _admit(self, child: ChildRun) -> bool:
         """Take a slot in the tier of the workflow."""
-        target = admission_target(child.definition["task"], self._workflow.claimed.job_name)
+        target = child.definition["task"][ACTIVITY]["name"][:MAX_TARGET_CHARS]
         if slot := self._admission.admit(Line(self._workflow.slot.queue, ACTIVITY, target)):
             self._slots[child.seq] = slot
         return slot is not None

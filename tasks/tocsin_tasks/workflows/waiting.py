@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from math import ceil
 from typing import Any
+from weakref import WeakKeyDictionary
+
+_TICK_SECONDS = 0.01  # waits that time out within the same tick share a timer
+_Waiters = dict[int, set[asyncio.Future[None]]]  # by tick
+_waiters: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = WeakKeyDictionary()
 
 
 async def wait_for_any(futures: Sequence[asyncio.Future[Any]], seconds: float) -> None:
@@ -16,12 +22,25 @@ async def wait_for_any(futures: Sequence[asyncio.Future[Any]], seconds: float) -
         if not waiter.done():
             waiter.set_result(None)
 
-    timer = loop.call_later(seconds, wake, None)
+    by_tick, tick = (
+        _waiters.get(loop) or _waiters.setdefault(loop, {}),
+        ceil((loop.time() + seconds) / _TICK_SECONDS),
+    )
+    if (waiters := by_tick.get(tick)) is None:
+        waiters = by_tick[tick] = set()
+        loop.call_at(tick * _TICK_SECONDS, _time_out, by_tick, tick)
+    waiters.add(waiter)
     for future in futures:
         future.add_done_callback(wake)
     try:
         await waiter
     finally:
-        timer.cancel()
+        waiters.discard(waiter)
         for future in futures:
             future.remove_done_callback(wake)
+
+
+def _time_out(by_tick: _Waiters, tick: int) -> None:
+    for waiter in by_tick.pop(tick):
+        if not waiter.done():
+            waiter.set_result(None)

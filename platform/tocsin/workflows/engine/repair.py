@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
 from math import inf
 from typing import Any
 
@@ -68,13 +69,17 @@ def _changed(name: str) -> str:
     )
 
 
+_cached_json = lru_cache(maxsize=1000)(sorted_json)
+
+
 def digest_of(request: Mapping[str, Any]) -> str:
     """Return a hash of the arguments of a request."""
     return hash_of(request.get("args"), request.get("kwargs"))
 
 
 def _function(kind: str, request: dict[str, Any]) -> str:
-    return sorted_json([kind, *map(request.get, ("name", "task", "id", "awaited"))])
+    parts = (kind, request.get("name"), request.get("task"), request.get("id"), request.get("awaited"))
+    return _cached_json(parts) if parts[2] is None else sorted_json(parts)
 
 
 def signature_of(kind: str, request: dict[str, Any]) -> str:
