@@ -464,9 +464,9 @@ def test_real_activity_scales_its_own_pool_from_zero(
             "/jobs", json={"name": "train", "task": {"workflow": {"name": "shop.train"}}}
         )
         run = platform.trigger(job.json()["jobId"])
-        wait_for_sizes(5, 0)  # one of 100 slots for workflows counts as five of the 500 slots
+        wait_for_sizes(4, 0)  # one of 140 slots for workflows counts as four of the 500 slots
         platform.worker(**code)
-        wait_for_sizes(0, 5)  # the waiting workflow needs no slot
+        wait_for_sizes(0, 4)  # the waiting workflow needs no slot
         platform.worker(TOCSIN_POOLS="gpu", **code)
         assert platform.wait_for_end(run)["status"] == "succeeded"
         wait_for_sizes(0, 0)

@@ -112,7 +112,7 @@ def test_number_of_attempts_without_a_slot_is_bounded():
     assert [attempts.lend(waiter) for waiter in waiting] == [True] * LENT_PER_SLOT + [False]
 
 
-@pytest.mark.parametrize(("chosen", "counts"), [({}, [72, 15, 651]), ({"workflow_slots": 100}, [72, 15, 3])])
+@pytest.mark.parametrize(("chosen", "counts"), [({}, [101, 20, 624]), ({"workflow_slots": 100}, [72, 15, 3])])
 def test_only_async_activities_get_more_slots_and_only_by_default(chosen, counts):
     settings = Settings(**chosen)
     admission = ActivityAdmission(settings.activity_slots, settings.workflow_slots, QUEUES, "ask".__ne__)
