@@ -10,8 +10,10 @@ another hash seed and other memory addresses, replays the history as a jsonb col
 from __future__ import annotations
 
 import argparse
+import asyncio
 import contextlib
 import json
+import logging
 import os
 import random
 import re
@@ -19,7 +21,7 @@ import subprocess
 import sys
 import textwrap
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from itertools import takewhile
 from typing import Any
@@ -46,6 +48,9 @@ x = workflow.info().events
 x = await asyncio.gather(*{note(n) for n in range(5)})
 await asyncio.sleep(NUMBER)
 asyncio.create_task(note(x))
+tasks = [asyncio.create_task(note(n)) for n in range(2)]; await asyncio.wait(tasks); asyncio.create_task(note(7)); await asyncio.gather(*tasks)
+with contextlib.suppress(TimeoutError): x = await asyncio.wait_for(note(x), NUMBER)
+with contextlib.suppress(TimeoutError): await asyncio.wait_for(asyncio.create_task(note(x)), NUMBER)
 await workflow.until(lambda: len(heard) > NUMBER); x = heard[-1:]
 async for x in pages(x): break
 if chapter < 2: workflow.continue_as_new(chapter + 1, x)
@@ -66,6 +71,7 @@ async def part(x):~x = list(map(str, await asyncio.gather(part(x), part(1), retu
 async def part(x):~x = [await f for f in asyncio.as_completed([part(n) for n in range(6)])]
 async def part(x):~x = [f.result() for f in (await asyncio.wait([asyncio.gather(part(n)) for n in range(6)]))[0]]
 async def part(x):~with contextlib.suppress(TimeoutError): x = await asyncio.wait_for(part(x), NUMBER)
+async def part(x):~limit = asyncio.Semaphore(2); await asyncio.gather(*(limited(limit, part, n) for n in range(4)))
 """.splitlines()
 
 REPLAY = "--replay"  # argument of the second process
@@ -84,6 +90,12 @@ async def pages(value: Any) -> Any:
         yield value
     finally:
         await note("left")
+
+
+async def limited(limit: asyncio.Semaphore, function: Any, value: Any) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(2), limit:
+            await function(value)
 
 
 async def leave(*args: Any) -> None:
@@ -133,6 +145,7 @@ def execute(body: str, seed: int, other: subprocess.Popen[str]) -> str:
     execution, inputs = restored(body, []), [Event(kind=Kind.STARTED, at=now, data={"seed": "run"})]
     for _ in range(40):
         for event in execution.answer(inputs):
+            assert "NameError" not in str(event.data), f"the program is invalid: {event.data}"
             history.append(stored(event))
             requested = {} if event.kind is Kind.CONTINUED else requested
             requested |= {event.seq: event.data} if event.kind is Kind.ACTIVITY_WANTED else {}
@@ -163,21 +176,21 @@ def execute(body: str, seed: int, other: subprocess.Popen[str]) -> str:
     return ""
 
 
-def second_process() -> subprocess.Popen[str]:
+def second_process(python: Sequence[str] = (sys.executable,)) -> subprocess.Popen[str]:
     """Start the process that replays; a context manager."""
     pipe, tests = subprocess.PIPE, os.path.dirname(os.path.dirname(__file__))
     env = {**os.environ, "PYTHONHASHSEED": "7"}
-    command = [sys.executable, "-W", "ignore", "-m", "workflows.random_programs", REPLAY]
+    command = [*python, "-W", "ignore", "-m", "workflows.random_programs", REPLAY]
     return subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=env, cwd=tests)
 
 
 def differences(
-    seconds: float, seed: int, without: str = "", programs: int = 10**9
+    seconds: float, seed: int, without: str = "", programs: int = 10**9, python: Sequence[str] = (sys.executable,)
 ) -> tuple[dict[str, str], int]:
     """Return the smallest programs with differences, each with its first difference, and the number of programs."""
     smallest_programs: dict[str, str] = {}
     until, count = time.monotonic() + seconds, 0
-    with second_process() as other:
+    with second_process(python) as other:
         for number in takewhile(lambda _: time.monotonic() < until, range(seed, seed + programs)):
             tries, smallest = iter([program(random.Random(number), without)]), {}
             while time.monotonic() < until and (nodes := next(tries, None)) is not None:
@@ -209,8 +222,10 @@ def main() -> None:
     parser.add_argument("seed", type=int, nargs="?", default=0, help="number of the first program")
     parser.add_argument("without", nargs="?", default="", help="pattern of statements to omit")
     parser.add_argument("--programs", type=int, default=10**9, help="stop after so many programs")
+    parser.add_argument("--python", default=sys.executable, help="interpreter of the second process")
     options = parser.parse_args()
-    smallest_programs, count = differences(options.seconds, options.seed, options.without, options.programs)
+    logging.disable()  # programs fail on purpose
+    smallest_programs, count = differences(options.seconds, options.seed, options.without, options.programs, [options.python])
     for smallest, why in smallest_programs.items():
         print(f"---\n{smallest}\n    # {why}")
     print(f"{count} programs, {len(smallest_programs)} differences")

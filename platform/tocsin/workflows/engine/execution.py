@@ -87,7 +87,6 @@ class Execution(Decisions):
         self.successor: str | None = None  # that chapter has begun, so this execution has `ended`
         self.arguments_error: str | None = None  # why the function has refused the arguments of the chapter
         self.was_handed_over = False  # another release has begun the chapter
-        self._python = ""  # Python version at the start of the chapter
 
     def _clear(self, now: float = 0.0) -> None:
         super()._clear(now)
@@ -582,7 +581,7 @@ class Execution(Decisions):
         self._seq = first.get("after", 0)
         self._seed, self.origin = seed, first.get("origin", self.origin)
         self._record.ids = {seq: ids for seq, ids in self._record.ids.items() if seq > self._seq}
-        self._python, self.was_handed_over = first.get("python", ""), "more" in first
+        self.loop.first_python, self.was_handed_over = first.get("python", ""), "more" in first
         self._cancel_next = first.get("cancel")
         self.mailbox.begin_chapter(first)
         self.loop.causes.step, self._cancelled = 0, first.get("cancelled")
@@ -742,7 +741,7 @@ class Execution(Decisions):
             self._timers.move(decision.seq, datetime.fromisoformat(recorded.data["fireAt"]).astimezone(UTC))
 
     def _differs(self, recorded: str, decision: Event | None) -> DeterminismError:
-        python = f"Python {self._python}" if self._python not in ("", PYTHON) else ""
+        python = f"Python {self.loop.first_python}" if self.loop.first_python not in ("", PYTHON) else ""
         error = decision.data.get("error", "") if decision and decision.kind is Kind.FAILED else ""
         return DeterminismError(
             self.events, recorded, str(decision or "nothing"), began_with=python, raised=error

@@ -27,7 +27,7 @@ from functools import cache
 from typing import Any, Protocol
 
 from tocsin.workflows.errors import OutsideError
-from tocsin.workflows.event_loop import anyio_support
+from tocsin.workflows.event_loop import anyio_support, python_311
 from tocsin.workflows.event_loop.causes import Causes
 
 log = logging.getLogger(__name__)
@@ -132,6 +132,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         patch_asyncio()
         self._owner: Owner = weakref.proxy(owner)  # a cycle would leave both to the garbage collector
         self.cleans_up = True
+        self.first_python = ""  # version at the start of the chapter
         self.causes = Causes()
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[int, asyncio.Task[Any]] = {}
@@ -365,7 +366,9 @@ def _number_of(gathered: Any) -> int:
 
 @cache
 def patch_asyncio() -> None:
-    """Replace three parts for which asyncio has no hook; only processes that run or check workflows do so."""
+    """Replace the parts for which asyncio has no hook; only processes that run or check workflows do so."""
     asyncio.as_completed = as_completed
     asyncio.all_tasks = all_tasks
     asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]
+    if sys.version_info >= (3, 12):
+        asyncio.wait_for, asyncio.gather = python_311.wait_for, python_311.gather  # noqa: TID251
