@@ -1,7 +1,7 @@
 # One image for every role: API, node, worker, migrations and Flower.
 #
 # `make image` also packs it with ops/offline/pack.py. That changes the files' times, so compiled modules must not depend on them.
-ARG BASE_IMAGE=debian:bookworm-slim
+ARG BASE_IMAGE=debian:trixie-slim
 ARG COMPILE="env PYTHONHASHSEED=0 python3 -m compileall -q --invalidation-mode unchecked-hash"
 
 FROM ${BASE_IMAGE} AS runtime

@@ -30,7 +30,7 @@ x-settings: &settings
 
 x-app-settings: &app-settings
   <<: *settings
-  PYTHONPATH: /app:/samples
+  PYTHONPATH: /mnt/app:/samples
   PYTHONHASHSEED: "0" # sets in workflows then have the same order in all workers
   TOCSIN_WORKFLOWS: sample_workflows,${TOCSIN_WORKFLOWS:-}
   TOCSIN_CELERY_APP: ${TOCSIN_CELERY_APP:-}
@@ -54,13 +54,17 @@ x-tocsin: &tocsin
   security_opt: ["no-new-privileges:true"]
   logging: *logging
 
+# APP_IMAGE can be any image with tocsin, so these services use neither its entry point nor its /app.
 x-app: &app
   <<: *tocsin
   image: ${APP_IMAGE:-tocsin:dev}
   environment: *app-settings
-  working_dir: /app
+  entrypoint: []
+  working_dir: /mnt/app
+  healthcheck: {<<: *health, test: [CMD, python3, -S, /mnt/healthy.py, "http://127.0.0.1:9464/readyz"]}
   volumes:
-    - ${APP_DIR:-./examples}:/app:ro
+    - ${APP_DIR:-./examples}:/mnt/app:ro
+    - ./compose/tocsin/healthy.py:/mnt/healthy.py:ro
     - ./examples/sample_workflows.py:/samples/sample_workflows.py:ro
 
 services:
@@ -105,7 +109,7 @@ services:
     <<: *tocsin
     build:
       context: .
-      args: {BASE_IMAGE: "${BASE_IMAGE:-debian:bookworm-slim}"}
+      args: {BASE_IMAGE: "${BASE_IMAGE:-debian:trixie-slim}"}
     pull_policy: build
     command: [sh, -c, "tocsin db upgrade && exec tocsin api --host 0.0.0.0"]
     depends_on:
@@ -152,7 +156,7 @@ services:
           --beat --scheduler "${CELERY_SCHEDULER:-beatshard.Scheduler}"
     healthcheck:
       <<: *health
-      test: [CMD-SHELL, '[ -z "$$TOCSIN_CELERY_APP" ] || healthy.py http://127.0.0.1:9464/readyz']
+      test: [CMD-SHELL, '[ -z "$$TOCSIN_CELERY_APP" ] || python3 -S /mnt/healthy.py http://127.0.0.1:9464/readyz']
 
   flower:
     <<: *tocsin

@@ -1,4 +1,4 @@
-"""`make compose-test`: `docker compose up` with a mounted application, used as docs/start/compose.md describes.
+"""`make compose-test`: `docker compose up` with a Django project in its own image, as docs/start/compose.md describes.
 
     python -m cluster.development [--official]       (PYTHONPATH=ops)
 
@@ -11,8 +11,11 @@ from __future__ import annotations
 import argparse
 import ipaddress
 import json
+import shutil
 import socket
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -25,15 +28,33 @@ import psycopg
 import redis
 from celery import Celery
 
-from cluster.engine import Cluster, ClusterError, docker, wait
+from cluster.engine import ROOT, Cluster, ClusterError, docker, wait
 from cluster.load import Wave, call_api, judge, next_second
 
 PATIENCE = 240.0  # seconds for each step
 APPLICATION = {
     "APP_DIR": str(Path(__file__).with_name("app")),
+    "APP_IMAGE": "tocsin-test/shop:dev",
+    "DJANGO_SETTINGS_MODULE": "shop_settings",
     "TOCSIN_WORKFLOWS": "shop",
     "TOCSIN_CELERY_APP": "shop",
 }
+
+
+def build_application(*, official: bool) -> None:
+    """Build the project's image from its Dockerfile, its pins and tocsin's wheel."""
+    if not official:
+        subprocess.run(
+            [ROOT / "ops/offline/images.sh", "servers"], check=True
+        )  # with the base and the certificates
+    with tempfile.TemporaryDirectory() as context:
+        shutil.copytree(APPLICATION["APP_DIR"], context, dirs_exist_ok=True)
+        shutil.copytree(ROOT / "compose/tocsin", Path(context, "certificates"))
+        subprocess.run(
+            [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", ROOT], cwd=context, check=True
+        )
+        base = [] if official else ["--build-arg=BASE_IMAGE=tocsin-base:trixie"]
+        docker("build", "--network=host", *base, "--tag", APPLICATION["APP_IMAGE"], context)
 
 
 @contextmanager
@@ -124,7 +145,8 @@ def main() -> None:
     """Run the test. Raises ClusterError."""
     parser = argparse.ArgumentParser(prog="make compose-test", description=__doc__.splitlines()[0])
     parser.add_argument("--official", action="store_true", help="pull the official images")
-    with Cluster(official=parser.parse_args().official, **APPLICATION) as cluster:
+    build_application(official=(official := parser.parse_args().official))
+    with Cluster(official=official, **APPLICATION) as cluster:
         cluster.up()
         check_tasks(cluster)
         check_ports(cluster)

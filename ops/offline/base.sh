@@ -1,21 +1,19 @@
 #!/usr/bin/env bash
 # Make a base image from Debian's packages, where no registry can be reached.
 #
-#   ops/offline/base.sh [IMAGE]      default tocsin-base:bookworm; does nothing when it exists
+#   ops/offline/base.sh [IMAGE]      default tocsin-base:trixie; does nothing when it exists
 #
 # Needs mmdebstrap and a Docker engine (DOCKER_HOST is heard).
 set -euo pipefail
-image=${1:-tocsin-base:bookworm}
+image=${1:-tocsin-base:trixie}
 docker image inspect "$image" >/dev/null 2>&1 && exit 0
-prefix=/usr
 unpacked=$(cd "$(dirname "$0")/../.." && pwd)/build/services/mmdebstrap
-[ ! -d "$unpacked" ] || PATH=$unpacked/bin:$PATH prefix=$unpacked/root/usr
+[ ! -d "$unpacked" ] || PATH=$unpacked/bin:$PATH
 command -v mmdebstrap >/dev/null || {
   echo "ops/offline/base.sh: mmdebstrap is missing; run: make services SERVICES=mmdebstrap" >&2
   exit 1
 }
-# With usr-is-merged instead of usrmerge, which needs all of Perl.
-mmdebstrap --quiet --variant=minbase --hook-dir="$prefix/share/mmdebstrap/hooks/merged-usr" --include=usr-is-merged \
+mmdebstrap --quiet --variant=minbase \
   --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
-  --dpkgopt='path-exclude=/usr/share/locale/*' bookworm - | docker import - "$image" >/dev/null
+  --dpkgopt='path-exclude=/usr/share/locale/*' trixie - | docker import - "$image" >/dev/null
 echo "made $image"

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Build images without a registry, from Debian's packages.
 #
-#   ops/offline/images.sh tocsin     `tocsin:dev`, packed; with BASE_IMAGE=debian:bookworm-slim, on a registry's base
+#   ops/offline/images.sh tocsin     `tocsin:dev`, packed; with BASE_IMAGE=debian:trixie-slim, on a registry's base
 #   ops/offline/images.sh servers    the images in images.env, which compose.yaml can use in place of the official ones
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 [[ ${1:-} =~ ^(tocsin|servers)$ ]] || { echo "usage: ops/offline/images.sh tocsin|servers" >&2; exit 2; }
 if [ -z "${BASE_IMAGE:-}" ] || [ "$1" = servers ]; then
-  BASE_IMAGE=tocsin-base:bookworm
+  BASE_IMAGE=tocsin-base:trixie
   ops/offline/base.sh "$BASE_IMAGE"
 fi
 # A machine without a registry usually gets its packages through a proxy, whose certificate pip then needs in the build.

@@ -1,13 +1,14 @@
-"""A developer's code, which joins the Compose cluster by a mount: a workflow, and a Celery app with an entry."""
+"""A developer's Django project in the Compose cluster: a workflow, and a Celery app with an entry."""
 
 from __future__ import annotations
 
 from celery import Celery
+from django.db import connection
 
 from tocsin import activity, workflow
 
-app = Celery("shop", broker="amqp://localhost")  # the cluster replaces the broker
-app.conf.beat_schedule = {"count": {"task": "shop.count", "schedule": 5.0}}
+app = Celery("shop")
+app.config_from_object("django.conf:settings", namespace="CELERY")
 
 
 @app.task(name="shop.count")  # type: ignore[untyped-decorator]
@@ -19,7 +20,11 @@ def count() -> int:
 @activity
 def price(item: str) -> int:
     """Return the price in cents."""
-    return {"tea": 250}[item]
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT cents FROM (VALUES ('tea', 250)) AS prices (item, cents) WHERE item = %s", [item]
+        )
+        return int(cursor.fetchone()[0])
 
 
 @workflow

@@ -1,7 +1,9 @@
 # `tocsin help kubernetes` explains these values, with examples.
 
-# Required: the image, with its tag.
+# Required: an image that has the command `tocsin`, with its tag.
 image: ""
+# A program that starts each command, such as [ddtrace-run]; a pool can have its own. The image's ENTRYPOINT is not used.
+entrypoint: []
 # An existing Secret whose keys are settings of all processes, such as TOCSIN_DATABASE_URL, TOCSIN_BROKER_URL and
 # TOCSIN_SECRET_KEY. Required unless each role has its own.
 secret: ""
@@ -28,7 +30,7 @@ replicas:
 resources:
   api: {requests: {cpu: 100m, memory: 192Mi}}
   beat: {requests: {cpu: 100m, memory: 128Mi}}
-  worker: {requests: {cpu: 250m, memory: 192Mi}}
+  worker: {requests: {cpu: 250m, memory: 320Mi}}
   migration: {requests: {cpu: 100m, memory: 128Mi}}
 
 # Workers of each pool. If max exceeds min, KEDA scales the pool.
@@ -50,6 +52,8 @@ pools:
     secret: ""
     # Namespaces in which this pool creates Kubernetes Jobs; it gets a service account, and a Role in each.
     namespaces: []
+    # KEDA's cron trigger, which starts workers before a burst; its `timezone` is UTC by default.
+    # cron: {start: "55 * * * *", end: "5 * * * *", desiredReplicas: 8}
     # A pool can also add to resources.worker (as `resources`), volumes, volumeMounts, pod, podLabels and podAnnotations.
 
 # Keys of the Secret with the URL of each database, for KEDA.

@@ -1,6 +1,6 @@
 # Substitutes for the official images in compose.yaml, from Debian's packages; `--target` names one. They have the paths of the
 # official images, and take those of their documented settings that our Compose files use.
-ARG BASE_IMAGE=debian:bookworm-slim
+ARG BASE_IMAGE=debian:trixie-slim
 
 # One installation for all, because four would take four times as long.
 FROM ${BASE_IMAGE} AS base

@@ -185,7 +185,11 @@ def second_process(python: Sequence[str] = (sys.executable,)) -> subprocess.Pope
 
 
 def differences(
-    seconds: float, seed: int, without: str = "", programs: int = 10**9, python: Sequence[str] = (sys.executable,)
+    seconds: float,
+    seed: int,
+    without: str = "",
+    programs: int = 10**9,
+    python: Sequence[str] = (sys.executable,),
 ) -> tuple[dict[str, str], int]:
     """Return the smallest programs with differences, each with its first difference, and the number of programs."""
     smallest_programs: dict[str, str] = {}
@@ -225,7 +229,9 @@ def main() -> None:
     parser.add_argument("--python", default=sys.executable, help="interpreter of the second process")
     options = parser.parse_args()
     logging.disable()  # programs fail on purpose
-    smallest_programs, count = differences(options.seconds, options.seed, options.without, options.programs, [options.python])
+    smallest_programs, count = differences(
+        options.seconds, options.seed, options.without, options.programs, [options.python]
+    )
     for smallest, why in smallest_programs.items():
         print(f"---\n{smallest}\n    # {why}")
     print(f"{count} programs, {len(smallest_programs)} differences")

@@ -224,7 +224,7 @@ def test_pool_adds_to_the_values_of_all_pods(full: Objects) -> None:
     resources = {pool: _containers(full, f"worker-{pool}")[0]["resources"] for pool in ("default", "flows")}
     assert resources == {
         "default": {"requests": {"cpu": "250m", "memory": "1Gi"}, "limits": {"cpu": 2, "memory": "1Gi"}},
-        "flows": {"requests": {"cpu": 1, "memory": "192Mi"}, "limits": {"cpu": 2}},
+        "flows": {"requests": {"cpu": 1, "memory": "320Mi"}, "limits": {"cpu": 2}},
     }
     assert full["ScaledObject", "tocsin-worker-flows"]["spec"]["minReplicaCount"] == 0
     assert full["TriggerAuthentication", "tocsin-database-0"]["spec"]["secretTargetRef"][0]["name"] == "keda"
@@ -297,7 +297,7 @@ def test_processes_wait_while_the_schema_is_behind(full: Objects, tmp_path: Path
     program.chmod(0o755)
     (tmp_path / "code").write_text("1\n")
     (container,) = _pod(full, "Deployment", "tocsin-beat")["initContainers"]
-    subprocess.run(container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=True, timeout=60)
+    subprocess.run(container["command"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=True, timeout=60)
     assert (tmp_path / "calls").read_text() == "db check\n" * 2
 
 

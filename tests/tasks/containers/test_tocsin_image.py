@@ -11,6 +11,7 @@ import threading
 import zipfile
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -19,11 +20,12 @@ import pytest
 from tests.support.certificates import Authority
 from tests.support.docker import IMAGE, DockerEngine
 from tests.support.manual import blocks
-from tests.support.paths import ROOT
+from tests.support.paths import APPS, ROOT
 from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.services import DOCKER, MMDEBSTRAP, search_path
 from tocsin import __version__
+from workflows.random_programs import differences
 
 WORKFLOWS = """
 import prices
@@ -86,7 +88,7 @@ def team_image(engine: DockerEngine, image: str, authority: Authority, tmp_path:
         wheel.writestr("prices-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
         wheel.writestr("prices-1.dist-info/RECORD", "")
     (context / "requirements.txt").write_text("--no-index\n--find-links /index\nprices\n")
-    code, trust = blocks(ROOT / "docs/operation/image.md", "dockerfile")
+    _, code, trust = blocks(ROOT / "docs/operation/image.md", "dockerfile")
     code = code.replace("USER root\n", "USER root\nCOPY *.whl /index/\n")
     (context / "Dockerfile").write_text(code.replace("USER tocsin", f"{trust}USER tocsin"))
     _execute(engine, "docker", "build", "--network=none", "--tag=shop:1", context)
@@ -128,6 +130,7 @@ class ImagePlatform(Platform):
         """Start a command in a container of `image`."""
         socket = Path(self._engine.url.removeprefix("unix://"))
         options = ["--network=host", "--read-only", "--tmpfs=/tmp", "--cap-drop=ALL"]
+        options += ["--user=7421:7421"]  # without a name, as the chart's user is in a team's own image
         options += [f"--volume={socket}:/run/docker.sock", f"--group-add={socket.stat().st_gid}"]
         options += [f"--env={name}={value}" for name, value in (self._env | env).items()]
         docker = [DOCKER.program("docker"), f"--host={self._engine.url}", "run", *options, self.image]
@@ -161,6 +164,20 @@ def test_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(
 def test_image_trusts_public_certificate_authorities(engine: DockerEngine, image: str) -> None:
     code = "import ssl; print(ssl.create_default_context().cert_store_stats()['x509_ca'])"
     assert int(_execute(engine, "docker", "run", "--rm", "--network=none", image, "python", "-c", code)) > 100
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_workflows_of_this_python_continue_in_the_image(engine: DockerEngine, image: str) -> None:
+    docker = [
+        str(DOCKER.program("docker")),
+        f"--host={engine.url}",
+        "run",
+        "--rm",
+        "--interactive",
+        "--network=none",
+    ]
+    python = [*docker, f"--volume={APPS}:/apps:ro", "--workdir=/apps", image, "python"]
+    assert differences(inf, 0, programs=100, python=python) == ({}, 100)
 
 
 def test_settings_and_authorities_come_from_mounted_files(

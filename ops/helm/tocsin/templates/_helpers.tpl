@@ -127,6 +127,7 @@ spec:
 
 {{- define "tocsin.podSpec" -}}
 {{- $root := .root -}}
+{{- $entrypoint := (.poolValues).entrypoint | default $root.Values.entrypoint | default list -}}
 {{- if (.poolValues).namespaces }}
 serviceAccountName: {{ .name }}
 {{- end }}
@@ -162,12 +163,12 @@ topologySpreadConstraints:
 initContainers:
   # 1: the schema is behind. Other failures, such as an unavailable database, are left to the process itself.
   - name: schema
-    args: [sh, -c, "while tocsin db check; [ $? = 1 ]; do sleep 2; done"]
+    command: {{ list "sh" "-c" "while tocsin db check; [ $? = 1 ]; do sleep 2; done" | concat $entrypoint | toJson }}
     {{- include "tocsin.container" . | nindent 4 }}
 {{- end }}
 containers:
   - name: tocsin
-    args: {{ toJson .arguments }}
+    command: {{ concat $entrypoint .arguments | toJson }}
     {{- include "tocsin.container" . | nindent 4 }}
     {{- if .port }}
     env:

@@ -72,7 +72,8 @@ spec:
     scalingModifiers:
       metricType: AverageValue
       target: {{ $target | quote }}
-      formula: {{ range $index, $_ := $databases }}{{ if $index }} + {{ end }}shard{{ $index }}{{ end }}
+      {{- $sum := until (len $databases) | join " + shard" | print "shard" }}
+      formula: {{ empty .poolValues.cron | ternary $sum (printf "max(%s, cron * %s)" $sum $target) }}
     {{- end }}
     horizontalPodAutoscalerConfig:
       behavior:
@@ -89,5 +90,14 @@ spec:
         targetQueryValue: {{ $target | quote }}
         query: |
           {{- include "tocsin.query" $ | nindent 10 }}
+    {{- end }}
+    {{- with .poolValues.cron }}
+    - type: cron
+      name: cron
+      metadata:
+        timezone: {{ .timezone | default "Etc/UTC" | quote }}
+        start: {{ quote .start }}
+        end: {{ quote .end }}
+        desiredReplicas: {{ quote .desiredReplicas }}
     {{- end }}
 {{- end }}

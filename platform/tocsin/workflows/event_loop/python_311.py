@@ -40,7 +40,9 @@ async def wait_for(fut: Awaitable[Any], timeout: float | None) -> Any:
         timer.cancel()
 
 
-async def _until_released(waiter: asyncio.Future[None], work: asyncio.Future[Any]) -> asyncio.CancelledError | None:
+async def _until_released(
+    waiter: asyncio.Future[None], work: asyncio.Future[Any]
+) -> asyncio.CancelledError | None:
     """Await the waiter, which the end of the work releases; return the error if this task is cancelled."""
     work.add_done_callback(release := partial(_release_waiter, waiter))
     try:
@@ -65,5 +67,7 @@ def gather(*awaitables: Any, return_exceptions: bool = False) -> Any:
         return gathered
     loop, error = gathered.get_loop(), gathered.exception()
     delayed = type(gathered)([], loop=loop)
-    loop.call_soon(partial(delayed.set_exception, error) if error else partial(delayed.set_result, gathered.result()))
+    loop.call_soon(
+        partial(delayed.set_exception, error) if error else partial(delayed.set_result, gathered.result())
+    )
     return delayed
