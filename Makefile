@@ -79,6 +79,7 @@ constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh;
 
 types: $(VENV)/.test ## Check the types
 	@$(BIN)/mypy --no-error-summary
+	@$(BIN)/mypy --no-error-summary --platform darwin --cache-dir .mypy_cache/darwin
 	@MYPYPATH=.:tests/apps:ops:ops/bench $(BIN)/mypy --no-error-summary $(CHECKED_TESTS) ops
 
 services: | $(BIN)/python ## Unpack the servers that the tests need and this machine lacks into build/services; needs apt, but no root

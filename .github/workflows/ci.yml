@@ -32,7 +32,7 @@ jobs:
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.python == '3.11' && '.ci/run' || 'make test' }}
 
-  # The tests need Linux, so this job installs as `make dev` does, and runs a job and a workflow on `tocsin dev`.
+  # CI leaves no test out, and many need Linux. So this job installs as `make dev` does, and runs a job and a workflow.
   macos:
     runs-on: macos-15
     timeout-minutes: 15

@@ -11,7 +11,6 @@ ended, so that no request is in flight.
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 import tempfile
 import time
@@ -24,10 +23,10 @@ import psycopg
 from chaos.cluster import Cluster, Member, Shape, count_in_logs
 from chaos.history import Arrival, instant
 from chaos.trial import arrivals, pending
+from tests.support.process_table import cpu_seconds
 
 _SHAPE = Shape(nodes=3, workers=2, databases=2, rabbits=1, zookeepers=3)
 Report = Callable[[], None]
-_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def owners(cluster: Cluster) -> dict[int, str]:
@@ -206,11 +205,7 @@ def at_rest(cluster: Cluster, seconds: float = 20.0) -> None:
 
 
 def _cpu(members: list[Member]) -> list[float]:
-    cpu_seconds = []
-    for member in members:
-        fields = Path(f"/proc/{member.alive.pid}/stat").read_text().rpartition(") ")[2].split()
-        cpu_seconds.append((int(fields[11]) + int(fields[12])) / _TICKS)
-    return cpu_seconds
+    return [cpu_seconds(member.alive.pid) for member in members]
 
 
 def _transactions(cluster: Cluster) -> list[int]:

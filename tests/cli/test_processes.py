@@ -7,12 +7,13 @@ import re
 import signal
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import httpx
+import psutil
 import pytest
 
 from tests.support.patience import PATIENCE, eventually
+from tests.support.process_table import family
 from tests.support.processes import Process
 from tests.support.reaper import wait_for_end
 from tests.support.receiver import Receiver
@@ -114,8 +115,7 @@ def test_workers_with_workflows_share_a_hash_seed(
     command = [sys.executable, "-m", "tocsin_cli", "worker", "--processes", processes]
     with Process(command, env=env, name="worker", fresh=True) as process:
         for pid in pids(process, int(processes)):
-            variables = Path(f"/proc/{pid}/environ").read_text().split("\0")
-            assert f"PYTHONHASHSEED={given or 0}" in variables
+            assert psutil.Process(pid).environ()["PYTHONHASHSEED"] == (given or "0")
 
 
 @pytest.mark.slow
@@ -133,7 +133,7 @@ def test_api_processes_share_port_and_metrics_and_drain_together(database_url: s
             return float(re.findall(r"^process_cpu_seconds_total (.+)", get("/metrics").text, re.M)[0])
 
         assert {get("/jobs").status_code for _ in range(20)} == {200}
-        first, second = map(int, Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split())
+        _, first, second = family(process.pid)
         before = cpu_seconds()
         os.kill(first, signal.SIGKILL)
         process.wait_for_line(r"process_ended process=\d code=-9")
@@ -169,5 +169,5 @@ def test_a_signal_during_the_start_of_the_children_is_a_clean_stop(database_url:
     with Process(
         command, env={"TOCSIN_DATABASE_URL": database_url, "TOCSIN_API_DRAIN": "0"}, name="api"
     ) as process:
-        eventually(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text)
+        eventually(psutil.Process(process.pid).children)
         assert process.terminate() == 0

@@ -26,6 +26,7 @@ from tests.support.patience import PATIENCE
 from tests.support.platform import Platform
 from tests.support.ports import reserve_port
 from tests.support.postgres import StockPostgres
+from tests.support.process_table import family
 from tests.support.receiver import Receiver
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards.connections import connect
@@ -56,7 +57,7 @@ class Server:
             yield
             self._server = self._started()
         else:
-            pids = _family(self._server.pid)
+            pids = family(self._server.pid)
             for pid in pids:
                 os.kill(pid, signal.SIGSTOP)
             try:
@@ -64,21 +65,6 @@ class Server:
             finally:
                 for pid in pids:
                     os.kill(pid, signal.SIGCONT)
-
-
-def _family(pid: int) -> list[int]:
-    """Return the process and its descendants, parents first, so that they are stopped before they fork again."""
-    children: dict[int, list[int]] = {}
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        try:
-            fields = path.read_text().rpartition(")")[2].split()
-        except OSError:
-            continue
-        children.setdefault(int(fields[1]), []).append(int(path.parent.name))
-    pids = [pid]
-    for parent in pids:
-        pids.extend(children.get(parent, ()))
-    return pids
 
 
 @dataclass(slots=True)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
+import psutil
 import pytest
 
 from tests.e2e.test_celery_beat import ENTRIES, Project
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
+from tests.support.process_table import family
 from tests.support.processes import Process
 from tests.support.scrape import scrape
 from tocsin.embedded import EmbeddedBroker
@@ -114,11 +115,8 @@ def test_beat_whose_sender_ends_is_not_ready(monitored: Monitored, tmp_path: Pat
 
 def _memory(process: Process) -> int:
     """Return the proportional memory of a process without children, in kB."""
-    assert Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text() == ""
-    rollup = Path(f"/proc/{process.pid}/smaps_rollup").read_text()
-    match = re.search(r"^Pss: +(\d+)", rollup, re.MULTILINE)
-    assert match is not None
-    return int(match[1])
+    assert family(process.pid) == [process.pid]
+    return psutil.Process(process.pid).memory_full_info().pss // 1024
 
 
 @pytest.mark.long

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.paths import ROOT
 
 # Mutants change the same statements, so each one is applied in a fork of its own.
@@ -23,6 +25,7 @@ for name, patch in patches.items():
 """
 
 
+@pytest.mark.linux
 def test_every_mutant_applies() -> None:
     command = [sys.executable, "-c", f"import sys; sys.path.append('..')\n{_APPLY}"]
     result = subprocess.run(command, cwd=ROOT / "ops", capture_output=True, text=True, check=False)

@@ -21,6 +21,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+import psutil
 from docker import APIClient
 
 from tests.support.patience import PATIENCE
@@ -94,9 +95,7 @@ class DockerEngine:
         client = self.client()
         programs = [client.inspect_container(item["Id"])["State"]["Pid"] for item in client.containers()]
         client.close()
-        supervisors = [
-            int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]) for pid in programs
-        ]
+        supervisors = [psutil.Process(pid).ppid() for pid in programs]
         self.process.send_signal(signal.SIGKILL)
         self.process.wait(PATIENCE)
         for pid in (*supervisors, *programs):

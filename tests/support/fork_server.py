@@ -27,8 +27,6 @@ from contextlib import suppress
 from importlib import import_module, reload
 from typing import Any
 
-from tests.support.reaper import pidfd_open
-
 _PACKAGES = ("tocsin", "beatshard", "tocsin_tasks", "tocsin_api", "tocsin_cli")
 # Programs, and modules that need the settings of a Django project or define workflows.
 _NOT_LOADED = re.compile(r"__main__|django|function_process|supervisor$|demo_workflows|\.canvas$")
@@ -70,14 +68,15 @@ def fill_caches() -> None:
 def serve(listener: socket.socket) -> Request:
     """Serve until the tests exit. In a forked child, return the request to run."""
     children: dict[int, socket.socket] = {}
-    wake, woken = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    wake, woken = os.pipe()
+    os.set_blocking(woken, False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.set_wakeup_fd(woken)
-    parent = pidfd_open(os.getppid())
+    parent = os.getppid()
     while True:
-        waited: list[Any] = [listener, wake, parent]
-        ready, _, _ = select.select(waited, [], [])
-        if parent in ready:
+        waited: list[Any] = [listener, wake]
+        ready, _, _ = select.select(waited, [], [], 1)
+        if os.getppid() != parent:
             os._exit(0)
         if wake in ready:
             os.read(wake, 4096)
@@ -91,7 +90,7 @@ def serve(listener: socket.socket) -> Request:
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 for each in (listener, connection, *children.values()):
                     each.close()
-                for descriptor in (wake, woken, parent):
+                for descriptor in (wake, woken):
                     os.close(descriptor)
                 _become(pipes)
                 return dict(json.loads(line))

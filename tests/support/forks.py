@@ -3,7 +3,7 @@
 Each pytest process has one server (`fork_server`) that preloads the modules and forks. A child is an ordinary
 process with its own group, environment, directory and streams.
 
-Limitation: `/proc/<pid>/cmdline` is the server's, and memory figures include shared pages. Tests that depend on
+Limitation: the command line is the server's, and memory figures include shared pages. Tests that depend on
 these use `fresh=True`. Programs with their own PYTHON… or LD_… variables also start fresh, except for a PYTHONPATH
 that replaces no loaded module, and for PYTHONUNBUFFERED.
 """
@@ -26,6 +26,8 @@ from contextlib import suppress
 from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import IO
+
+import psutil
 
 from tests.support.paths import ROOT
 
@@ -93,6 +95,7 @@ def fork(command: Sequence[str], env: Mapping[str, str] | None, cwd: Path | None
     folders = filter(None, own.pop("PYTHONPATH", "").split(os.pathsep))
     if (
         own
+        or not psutil.LINUX  # the system libraries of macOS crash in a forked process
         or command[:2] != [sys.executable, "-m"]
         or command[2] not in MODULES
         or "gevent" in command  # it must patch the standard library before kombu is imported

@@ -1,4 +1,4 @@
-"""Plugin that leaves out the tests whose service is missing, or that need root, and reports them in one line.
+"""Plugin that leaves out the tests whose service is missing, or that need root or Linux, and reports them in one line.
 
 With CI or TEST_OMIT_NOTHING in the environment, these tests fail instead.
 """
@@ -9,10 +9,17 @@ import os
 import shutil
 from collections.abc import Generator
 
+import psutil
 import pytest
 
 from tests.support import services
-from tests.support.services import OMIT_NOTHING, MissingServiceError, NeedsRootError, is_replaced
+from tests.support.services import (
+    OMIT_NOTHING,
+    MissingServiceError,
+    NeedsLinuxError,
+    NeedsRootError,
+    is_replaced,
+)
 
 _REASON = "needs "
 _ROOT = NeedsRootError.name
@@ -27,6 +34,8 @@ def pytest_configure() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not psutil.LINUX and (item.get_closest_marker("linux") or item.get_closest_marker("root")):
+        raise NeedsLinuxError("This test needs Linux")
     if item.get_closest_marker("root") and os.geteuid() != 0:
         raise NeedsRootError("This test needs root")
 
@@ -37,7 +46,7 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     error = call.excinfo and call.excinfo.value
     report = yield
-    if isinstance(error, MissingServiceError | NeedsRootError):
+    if isinstance(error, MissingServiceError | NeedsLinuxError | NeedsRootError):
         if os.environ.get(OMIT_NOTHING):
             report.longrepr = str(error)
         else:
@@ -54,9 +63,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if replaced := [service.name for service in _REPLACEABLE if is_replaced(service)]:
         line += f"; the servers of `tocsin dev` replaced {' and '.join(replaced)}"
     remedies = []
-    if replaced or set(needs) != {_ROOT}:
+    if replaced or set(needs) - {_ROOT, NeedsLinuxError.name}:
         how = "run `make services`, or install" if shutil.which("apt-get") else "install"
         remedies.append(f"{how} the programs in docs/internals/testing.md#services")
     if _ROOT in needs:
         remedies.append("run the tests as root")
+    if NeedsLinuxError.name in needs:
+        remedies.append("run the tests on Linux")
     terminalreporter.line(f"{line}. To include them, {', and '.join(remedies)}.", yellow=True)

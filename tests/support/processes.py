@@ -22,6 +22,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Literal, Self
 
+import psutil
+
 from tests.support import forks
 from tests.support.paths import APPS
 from tests.support.patience import PATIENCE, eventually
@@ -88,7 +90,7 @@ class Process:
     @property
     def is_paused(self) -> bool:
         """Return whether a SIGSTOP has taken effect."""
-        return Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+        return bool(psutil.Process(self.pid).status() == psutil.STATUS_STOPPED)
 
     @property
     def returncode(self) -> int | None:
@@ -138,7 +140,7 @@ class Process:
 
     def signal_group(self, number: signal.Signals) -> None:
         """Send a signal to the process and its children, as a terminal does."""
-        with contextlib.suppress(ProcessLookupError):
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
             os.killpg(self.pid, number)
 
     def pause(self) -> None:

@@ -38,6 +38,12 @@ class NeedsRootError(Exception):
     name = "root"
 
 
+class NeedsLinuxError(Exception):
+    """A test that needs Linux was started on another system."""
+
+    name = "Linux"
+
+
 @dataclass(frozen=True)
 class Service:
     """Programs and files of a server or tool, and the Debian packages that contain them."""
@@ -123,7 +129,9 @@ def _is_unconfined(program: Path) -> bool:
 
 class _Locale(Service):
     def is_available(self) -> bool:
-        return self.home.exists() or "en_US.utf8" in subprocess.getoutput("locale -a").split()
+        return self.home.exists() or not {"en_US.utf8", LOCALE}.isdisjoint(
+            subprocess.getoutput("locale -a").split()
+        )
 
 
 POSTGRES = Service(

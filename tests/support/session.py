@@ -11,9 +11,10 @@ import subprocess
 import sys
 import uuid
 from dataclasses import dataclass
-from pathlib import Path
 
 from tests.support import reaper
+from tests.support.paths import ROOT
+from tests.support.process_table import command_of
 
 _END_SECONDS = 30.0
 
@@ -41,9 +42,10 @@ class Session:
         self._marker = uuid.uuid4().hex
         clean = {name: value for name, value in os.environ.items() if name != reaper.MARKER}
         self._reaper = subprocess.Popen(
-            [sys.executable, "-I", "-S", reaper.__file__, self._marker, str(os.getpid())],
+            [sys.executable, "-m", reaper.__name__, self._marker, str(os.getpid())],
             stdin=subprocess.PIPE,
             env=clean,
+            cwd=ROOT,
             start_new_session=True,
         )
         os.environ[reaper.MARKER] = self._marker
@@ -52,18 +54,11 @@ class Session:
         """Stop the reaper; return the processes that are left and end them."""
         if self._reaper is None:
             return []
-        left = [_describe(pid) for pid in reaper.wait_for_end(reaper.marked(self._marker), _END_SECONDS)]
+        pids = reaper.wait_for_end(reaper.marked(self._marker), _END_SECONDS)
+        left = [Leftover(pid=pid, command=command_of(pid)[:200]) for pid in pids]
         reaper.kill([leftover.pid for leftover in left])
         assert self._reaper.stdin is not None
         self._reaper.stdin.close()
         self._reaper.wait(2 * _END_SECONDS)
         self._reaper = None
         return left
-
-
-def _describe(pid: int) -> Leftover:
-    try:
-        command = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-    except OSError:
-        command = "(gone)"
-    return Leftover(pid=pid, command=command[:200])

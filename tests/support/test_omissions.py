@@ -12,8 +12,10 @@ from tests.support.processes import Process
 from tests.support.services import OMIT_NOTHING
 
 TESTS = """
-import pytest
+import psutil, pytest
 from tests.support.services import Service
+
+psutil.LINUX = False
 
 @pytest.fixture(scope="session")
 def server():
@@ -23,14 +25,21 @@ def test_first(server): ...
 def test_second(server): ...
 def test_tool(): Service("tool", "", ("tocsin-no-tool",)).program()
 def test_plain(): ...
+@pytest.mark.linux
+def test_linux(): ...
 """
 
 
 @pytest.mark.parametrize(
     ("ci", "code", "report", "counts"),
     [
-        ("", 0, "^Left out 3 tests for lack of server, tool.* To include them, ", "1 passed, 3 skipped"),
-        ("true", 1, "server is missing. Run `make services`", "1 failed, 1 passed, 2 errors"),
+        (
+            "",
+            0,
+            "^Left out 4 tests for lack of Linux, server, tool.* To include them, ",
+            "1 passed, 4 skipped",
+        ),
+        ("true", 1, "server is missing. Run `make services`", "1 failed, 1 passed, 3 errors"),
     ],
 )
 def test_missing_service_fails_only_in_ci(

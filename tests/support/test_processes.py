@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.paths import APPS, ROOT
@@ -57,9 +58,7 @@ def test_every_way_to_end() -> None:
         assert child.terminate() == -signal.SIGTERM
     with _python(_PAUSE) as child:
         child.pause()
-        state = os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOWAIT)
-        assert state is not None
-        assert state.si_status == signal.SIGSTOP
+        assert psutil.Process(child.pid).status() == psutil.STATUS_STOPPED
         child.resume()
         child.wait_for_line("err")
         child.pause()
@@ -89,23 +88,21 @@ def test_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_program_that_is_being_started_is_found(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """As the kernel shows one between the two halves of execve: without an environment, then with it."""
-    read_paths: list[str] = []
-    real = open
+    empty_readings: list[dict[str, str]] = [{}, {}]
+    real = psutil.Process.environ
 
-    def slow_open(path: object, *arguments: object) -> object:
-        if str(path) == f"/proc/{child.pid}/environ":
-            read_paths.append(str(path))
-            if len(read_paths) < 3:
-                return real("/dev/null", "rb")
-        return real(path, *arguments)  # type: ignore[call-overload]
+    def environ(process: psutil.Process) -> object:
+        return empty_readings.pop() if process.pid == child.pid and empty_readings else real(process)
 
-    with subprocess.Popen(["sleep", "600"], env={**os.environ, "TOCSIN_TEST_SESSION": "mine"}) as child:
-        monkeypatch.setattr("builtins.open", slow_open)
+    with subprocess.Popen(
+        [sys.executable, "-c", _PAUSE], env={**os.environ, "TOCSIN_TEST_SESSION": "mine"}
+    ) as child:
+        monkeypatch.setattr(psutil.Process, "environ", environ)
         try:
             assert marked("mine") == [child.pid]
         finally:
             child.kill()
-    assert len(read_paths) == 3
+    assert not empty_readings
 
 
 _INNER = """

@@ -1,13 +1,12 @@
 """`tocsin dev` for tests: start it, run CLI commands against it, inspect its processes, and stop or kill it.
 
-Every process that it starts has a marker in its environment, so leftover processes can be found in /proc.
+Every process that it starts has a marker in its environment, so leftover processes can be found.
 PostgreSQL's main process overwrites its environment and is found through its parent, the supervisor.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import secrets
 import sys
 from dataclasses import dataclass, field
@@ -15,9 +14,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+import psutil
+
 from tests.support.command_line import tocsin
 from tests.support.patience import PATIENCE
 from tests.support.ports import reserve_port
+from tests.support.process_table import command_of, family, is_alive
 from tests.support.processes import Process
 from tests.support.reaper import wait_for_end
 
@@ -87,15 +89,16 @@ class Dev:
 
     def processes(self) -> list[int]:
         """Return the pids of the server, its live processes and their descendants."""
-        server_pids = {pid for pid in _pids() if self._marked(pid)}
-        while more := {pid for pid in _pids() if pid not in server_pids and _parent(pid) in server_pids}:
-            server_pids |= more
-        return sorted(server_pids)
+        environments = {
+            process.pid: process.info["environ"] or {} for process in psutil.process_iter(["environ"])
+        }
+        marked = [pid for pid, variables in environments.items() if variables.get(MARKER) == self.marker]
+        return sorted({member for pid in marked for member in family(pid)})
 
     def assert_gone(self, before: list[int], seconds: float = PATIENCE) -> None:
         """Assert that these processes and all other processes and files of this server are gone."""
         wait_for_end(before, seconds)
-        left = {pid: _command(pid) for pid in {*before, *self.processes()} if _alive(pid)}
+        left = {pid: command_of(pid) for pid in {*before, *self.processes()} if is_alive(pid)}
         assert left == {}
         assert list(self.temporary.iterdir()) == []
 
@@ -108,37 +111,3 @@ class Dev:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.process.stop(timeout=PATIENCE)
-
-    def _marked(self, pid: int) -> bool:
-        try:
-            return f"{MARKER}={self.marker}".encode() in Path(f"/proc/{pid}/environ").read_bytes().split(
-                b"\0"
-            )
-        except OSError:
-            return False
-
-
-def _pids() -> list[int]:
-    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
-
-
-def _stat(pid: int) -> list[str]:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
-    except OSError:
-        return ["X", "0"]
-
-
-def _parent(pid: int) -> int:
-    return int(_stat(pid)[1])
-
-
-def _alive(pid: int) -> bool:
-    return _stat(pid)[0] not in {"X", "Z"}
-
-
-def _command(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode().strip()
-    except OSError:
-        return "?"

@@ -11,6 +11,7 @@ import pytest
 
 from tests.cli.dev.dev_process import Dev
 from tests.support.patience import PATIENCE
+from tests.support.process_table import command_of
 
 pytestmark = pytest.mark.integration
 
@@ -43,7 +44,7 @@ def test_second_signal_kills(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
         for pid in before:
-            if pid != dev.process.pid and "tocsin_cli.dev.child" in _command(pid):
+            if pid != dev.process.pid and "tocsin_cli.dev.child" in command_of(pid):
                 os.kill(pid, signal.SIGSTOP)  # nothing drains any more
         dev.process.signal_group(signal.SIGINT)
         dev.process.wait_for_line("stopping; press Ctrl-C again to kill")
@@ -55,11 +56,11 @@ def test_second_signal_kills(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
-        (worker,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
+        (worker,) = [pid for pid in dev.processes() if command_of(pid).endswith("dev.child worker")]
         os.kill(worker, signal.SIGKILL)
         dev.process.wait_for_line(r"worker exited \(exit code -9\); restarting in 0.5 s", stream="stderr")
         assert dev.cli("job", "run", "hello", "--wait", "--timeout", f"{PATIENCE:.0f}s").code == 0
-        (again,) = [pid for pid in dev.processes() if _command(pid).endswith("dev.child worker")]
+        (again,) = [pid for pid in dev.processes() if command_of(pid).endswith("dev.child worker")]
         assert again != worker
         before = dev.processes()
         os.kill(dev.process.pid, signal.SIGKILL)
@@ -71,7 +72,7 @@ def test_worker_that_dies_is_started_again_and_kill_9_leaves_nothing(tmp_path: P
 def test_database_that_dies_ends_the_server(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         before = dev.processes()
-        (postgres,) = [pid for pid in before if "/bin/postgres -D" in _command(pid)]
+        (postgres,) = [pid for pid in before if "/bin/postgres -D" in command_of(pid)]
         os.kill(postgres, signal.SIGKILL)
         assert dev.process.wait(PATIENCE) == 6
         dev.assert_gone(before)
@@ -123,10 +124,3 @@ def test_only_loopback(host: str, tmp_path: Path) -> None:
         assert dev.process.wait() == 2
     assert "is not a loopback address" in dev.process.text("stderr")
     assert "tocsin api" in dev.process.text("stderr").splitlines()[-1]
-
-
-def _command(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode().strip()
-    except OSError:
-        return ""

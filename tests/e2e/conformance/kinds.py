@@ -7,13 +7,15 @@ import secrets
 import signal
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 from uuid import uuid4
+
+import psutil
 
 from tests.support.docker import IMAGE
 from tests.support.patience import eventually
 from tests.support.platform import Platform
+from tests.support.process_table import command_of
 from tests.tasks.kubernetes.team import container, template
 
 HTTP_COMPLETIONS = {"http": "answer", "callback": "callback", "poll": "poll"}
@@ -74,12 +76,7 @@ class Work:
 
     def pids(self) -> list[int]:
         """Return the processes of the executions in progress."""
-        pids = []
-        for path in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):
-                if (path / "cmdline").read_bytes().split(b"\0")[:-1] == self._command.encode().split():
-                    pids.append(int(path.name))
-        return pids
+        return [pid for pid in psutil.pids() if command_of(pid) == self._command]
 
     def end(self, *, succeeds: bool) -> None:
         """Wait for an execution, which must be the only one, and end it."""

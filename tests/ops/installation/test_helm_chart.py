@@ -483,3 +483,22 @@ def test_only_pools_with_namespaces_get_a_service_account() -> None:
     assert default["automountServiceAccountToken"] is False
     assert objects["ConfigMap", "tocsin"]["data"]["TOCSIN_KUBERNETES_OWN_NAMESPACE"] == "ops"
     assert "use another namespace" in _helm(*options, "--namespace=shop").stderr
+
+
+def test_pods_do_not_depend_on_the_entry_point_of_their_image() -> None:
+    objects = render(REQUIRED, "--set=pools.default.entrypoint={ddtrace-run}")
+    beat, worker = (_pod(objects, "Deployment", f"tocsin-{name}") for name in ("beat", "worker-default"))
+    assert beat["containers"][0]["command"] == ["tocsin", "beat"]
+    assert worker["containers"][0]["command"] == ["ddtrace-run", "tocsin", "worker"]
+    assert worker["initContainers"][0]["command"][:2] == ["ddtrace-run", "sh"]
+
+
+def test_cron_trigger_of_the_manual_also_counts_with_several_databases(tmp_path: Path) -> None:
+    (values,) = [text for text in blocks(ROOT / "docs/operation/kubernetes.md", "yml") if "cron:" in text]
+    (tmp_path / "values.yaml").write_text(values + "databases: [A, B]")
+    scaler = render(REQUIRED, f"--values={tmp_path / 'values.yaml'}")[
+        "ScaledObject", "tocsin-worker-default"
+    ]["spec"]
+    metadata = {"timezone": "Etc/UTC", "start": "55 * * * *", "end": "5 * * * *", "desiredReplicas": "8"}
+    assert scaler["triggers"][-1] == {"type": "cron", "name": "cron", "metadata": metadata}
+    assert scaler["advanced"]["scalingModifiers"]["formula"] == "max(shard0 + shard1, cron * 400)"

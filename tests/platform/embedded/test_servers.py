@@ -9,10 +9,12 @@ import socket
 import sys
 from pathlib import Path
 
+import psutil
 import psycopg
 import pytest
 import redis
 
+from tests.support.process_table import command_of
 from tests.support.processes import Process
 from tests.support.reaper import wait_for_end
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
@@ -38,7 +40,7 @@ def _start_parent(directory: Path | None) -> tuple[Process, list[int], str, Path
 
 
 def _parent_of(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+    return psutil.Process(pid).ppid()
 
 
 @pytest.mark.slow
@@ -88,7 +90,7 @@ def test_wheel_may_be_in_a_directory_private_to_its_owner(
     moved = closed / package.name / "pginstall" / "bin" / "postgres"
     monkeypatch.setattr("tocsin.embedded.postgres.find_in_wheel", lambda *_: moved)
     with EmbeddedPostgres(closed / "data") as server:
-        assert Path(f"/proc/{server.pid}/cmdline").read_bytes().startswith(bytes(moved))
+        assert command_of(server.pid).startswith(str(moved))
         with psycopg.connect(server.libpq_url) as connection:
             assert connection.execute("SELECT 1").fetchone() == (1,)
 

@@ -117,6 +117,7 @@ def test_network_itself_refuses_every_spelling() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.linux
 def test_name_is_resolved_once_and_the_checked_address_is_called() -> None:
     """A rebinding name server: its first answer may be called, its second may not."""
 
@@ -177,6 +178,7 @@ def test_name_that_the_operator_opens_may_be_private_but_not_metadata() -> None:
     guarded("*.corp.test", names, work)
 
 
+@pytest.mark.linux
 def test_unresponsive_address_falls_back_to_the_next() -> None:
     async def work(call: Callable[..., Any], server: NameServer) -> None:
         async with Trap("127.0.0.2") as good:
@@ -187,6 +189,7 @@ def test_unresponsive_address_falls_back_to_the_next() -> None:
     guarded("127.0.0.0/8", {"two.test": [["127.0.0.3", "127.0.0.2"]]}, work)
 
 
+@pytest.mark.linux
 def test_silent_address_holds_up_a_connection_for_a_moment_only() -> None:
     async def main() -> None:
         with socket.socket() as silent, ExitStack() as waiting:
@@ -245,6 +248,7 @@ def test_concurrent_calls_share_one_lookup() -> None:
     guarded("127.0.0.1", {"busy.test": [["127.0.0.1"]]}, work)
 
 
+@pytest.mark.linux
 def test_allowed_private_targets_bypass_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     port = reserve_port()
     for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"):

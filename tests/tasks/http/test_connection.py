@@ -170,6 +170,7 @@ def test_trailers_are_limited_but_the_body_is_not() -> None:
         answered(head + b"0\r\n" + b"X: y\r\n" * HEAD_BYTES, step=1000)
 
 
+@pytest.mark.linux
 def test_connection_has_tcp_keepalive() -> None:
     with socket.socket() as sock:
         Connection().connection_made(asyncio.Transport({"socket": sock}))

@@ -120,6 +120,7 @@ def test_untrusted_name_without_an_address_is_not_sent_to_the_proxy() -> None:
 
 @pytest.mark.parametrize("mode", ["address", "name"])
 @pytest.mark.parametrize("host", ["private.test", "127.0.0.2"])
+@pytest.mark.linux
 def test_redirect_to_a_private_address_is_refused(receiver: Receiver, mode: str, host: str) -> None:
     async def redirect() -> None:
         async with Trap("127.0.0.2") as private:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -29,11 +28,3 @@ def printed_pids(platform: Platform, run: str, count: int) -> list[int]:
     """Wait until a run has printed this number of process IDs."""
     platform.wait(lambda: len(log_of(platform, run)) >= count)
     return [int(line["text"]) for line in log_of(platform, run)[:count]]
-
-
-def is_alive(pid: int) -> bool:
-    """Return whether a process exists and is no zombie."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False

@@ -14,8 +14,9 @@ import pytest
 
 from tests.support.patience import eventually, growing_limits
 from tests.support.platform import Platform
+from tests.support.process_table import is_alive
 from tests.support.processes import Process
-from tests.tasks.processes.conftest import is_alive, log_of, printed_pids, start
+from tests.tasks.processes.conftest import log_of, printed_pids, start
 
 pytestmark = pytest.mark.root
 

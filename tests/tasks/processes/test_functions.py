@@ -14,7 +14,8 @@ import pytest
 from tests.support.command_line import tocsin
 from tests.support.paths import APPS
 from tests.support.platform import Platform
-from tests.tasks.processes.conftest import is_alive, log_of, printed_pids, start
+from tests.support.process_table import is_alive
+from tests.tasks.processes.conftest import log_of, printed_pids, start
 
 WORKER = {"TOCSIN_FUNCTIONS": "shop_jobs", "PYTHONPATH": str(APPS), "shop.region": "eu", "shop-mode": "é"}
 

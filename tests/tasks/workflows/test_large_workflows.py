@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import os
-from pathlib import Path
-
 import pytest
 
+from tests.support.process_table import cpu_seconds
 from tests.support.workflows import Incidents
 
 pytestmark = pytest.mark.slow
 
 
 def _cpu_seconds(*pids: int) -> float:
-    fields = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids)
-    return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK")
+    return sum(map(cpu_seconds, pids))
 
 
 def _continue_cold(incidents: Incidents, steps: int) -> float:
