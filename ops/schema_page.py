@@ -1,4 +1,4 @@
-"""Generator of docs/internals/schema.sql: the tables, indexes and functions of a migrated database, with explanations.
+"""Generator of docs/internals/schema.sql: the tables, indexes and triggers of a migrated database, with explanations.
 
 Those of tables and columns are the comments in `store/schema/tables.py`. Those of an index are the statements and
 functions whose comment or docstring names it.
@@ -25,7 +25,7 @@ _HEAD = """\
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
--- a part for each UTC day. There are no foreign keys.
+-- a part for each UTC day. There are no foreign keys. The functions are in `store/schema/functions`.
 """
 _COLUMNS = """
 SELECT attname, replace(format_type(atttypid, atttypmod), 'timestamp with time zone', 'timestamptz')
@@ -49,10 +49,6 @@ UNION ALL SELECT * FROM old_live_runs WHERE scheduled_at < live_horizon();"""
 _CHECKS = """
 SELECT 'ALTER TABLE ' || conrelid::regclass || ' ADD CONSTRAINT ' || conname || ' ' || pg_get_constraintdef(oid, true)
 FROM pg_constraint WHERE conrelid = %s::regclass AND contype = 'c' ORDER BY conname
-"""
-_FUNCTIONS = """
-SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'public'::regnamespace
-AND NOT EXISTS (SELECT FROM pg_depend WHERE objid = pg_proc.oid AND deptype = 'e') ORDER BY proname
 """
 
 
@@ -125,9 +121,6 @@ def _lines(conn: psycopg.Connection[Any]) -> Iterator[str]:
         for (definition,) in (*conn.execute(_CHECKS, [name]), *conn.execute(_TRIGGERS, [name])):
             yield re.sub(r"::text\b(?!\[)", "", " ".join(definition.split())) + ";"
     yield from ("", *_wrapped("Runs that have not ended; see `store/schema/live_runs.py`."), _VIEW)
-    for (definition,) in conn.execute(_FUNCTIONS):
-        function = re.sub(r"RETURN '[\d-]+ UTC'", "RETURN '<yesterday> UTC'", definition)
-        yield from ("", f"{function.strip().replace('OR REPLACE FUNCTION public.', 'FUNCTION ')};")
 
 
 def render(conn: psycopg.Connection[Any]) -> str:

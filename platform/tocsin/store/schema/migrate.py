@@ -1,4 +1,4 @@
-"""`tocsin db upgrade`: the migrations of one shard, the partition rows of its range, the day partitions.
+"""`tocsin db upgrade`: the migrations and functions of one shard, the partition rows of its range, and its days.
 
 Several processes may upgrade at the same time: an advisory lock lets one work, and the others find nothing to do.
 
@@ -25,7 +25,7 @@ from sqlalchemy.pool import NullPool
 
 from tocsin.errors import TocsinError
 from tocsin.ids import PARTITIONS
-from tocsin.store.schema import days, live_runs
+from tocsin.store.schema import days, functions, live_runs
 from tocsin.store.schema.lock_timeouts import cancel_vacuums
 from tocsin.store.schema.revisions import current as current
 from tocsin.store.schema.revisions import head as head
@@ -189,6 +189,8 @@ def upgrade(
             if present is None or present < head():
                 _run_migrations(connection)
             connection.execute(_PARTITIONS, {"wanted": partition_ids})
+            if not is_newer(present):
+                functions.install(driver(connection))
             connection.commit()
             with _autocommit(driver(connection)) as conn:
                 days.make_ahead(conn, back=days_back, ahead=days_ahead)

@@ -1,15 +1,9 @@
-"""An activity with `record_args=False` also loses its large arguments, which are in `changed_task`."""
-
-from __future__ import annotations
-
-from alembic import op
-
-revision = "0073"
-down_revision = "0072"
-
-_FUNCTION = """
-CREATE OR REPLACE FUNCTION own_run_ended() RETURNS trigger LANGUAGE plpgsql
-SET plan_cache_mode = force_custom_plan AS $$
+-- Pass the end of an activity or child to its workflow, unless the workflow has cancelled it.
+-- Also remove the arguments of an activity with `record_args=False`.
+CREATE OR REPLACE FUNCTION own_run_ended()
+RETURNS trigger LANGUAGE plpgsql
+SET plan_cache_mode = force_custom_plan
+AS $$
 BEGIN
     IF NEW.own ? 'recordArgs' THEN
         UPDATE runs SET own = own #- '{task,activity,args}' #- '{task,activity,kwargs}' #- '{task,activity,exact}',
@@ -22,9 +16,5 @@ BEGIN
     PERFORM tell_workflow(NEW.partition_id, (NEW.own #>> '{of,job}')::uuid, (NEW.own #>> '{of,at}')::timestamptz,
         CASE NEW.task_kind WHEN 'workflow' THEN 'child_ended' ELSE 'activity_ended' END, NEW.own ->> 'seq', NULL);
     RETURN NULL;
-END $$
-"""
-
-
-def upgrade() -> None:
-    op.execute(_FUNCTION)
+END
+$$;
