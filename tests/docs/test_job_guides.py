@@ -17,9 +17,10 @@ from tests.support.manual import blocks
 from tests.support.paths import ROOT
 from tocsin import PermanentError, schedules
 from tocsin.client.declare import declarations
+from tocsin.model.catch_up import decide_catch_up
 from tocsin.model.job import JobDocument, RetryPolicy
 from tocsin.model.notice_message import Notice, message
-from tocsin.model.policy import backoff, decide_catch_up
+from tocsin.model.policy import backoff
 
 DOCS = ROOT / "docs"
 

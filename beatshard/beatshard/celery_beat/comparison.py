@@ -21,8 +21,8 @@ from celery.beat import ScheduleEntry
 
 from beatshard.celery_beat import entries
 from tocsin import schedules
+from tocsin.model.catch_up import decide_catch_up
 from tocsin.model.job import JobDocument
-from tocsin.model.policy import decide_catch_up
 from tocsin.store.jobs.next_trigger import first_scheduled_at
 
 TIMES = 3

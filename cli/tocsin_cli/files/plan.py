@@ -20,9 +20,9 @@ from typing import Any
 
 from tocsin import schedules
 from tocsin.errors import ScheduleError
+from tocsin.model.catch_up import past_start
 from tocsin.model.job import EXTRAS
 from tocsin.model.merge import is_same, merge
-from tocsin.model.policy import past_start
 from tocsin.model.workflow_limits import with_limits
 from tocsin.workflows.values.exact_json import body_of
 from tocsin_cli.exits import ExitCode

@@ -1,4 +1,4 @@
-"""Pure policy decisions: retries, missed scheduled times, overlapping runs, and permits."""
+"""Pure policy decisions: retries, overlapping runs, and permits."""
 
 from __future__ import annotations
 
@@ -14,15 +14,12 @@ from typing import Any
 import msgspec
 from pydantic import Field, field_validator
 
-from tocsin import schedules
 from tocsin.ids import RunKey
 from tocsin.model.duration import Whole
-from tocsin.model.job import CatchUpPolicy, RetryPolicy
+from tocsin.model.job import RetryPolicy
 from tocsin.model.retry_condition import exactness
-from tocsin.model.status import CatchUp, GapReason, Overlap, Reason
+from tocsin.model.status import Overlap, Reason
 from tocsin.model.tasks.task_kinds import TASK_KINDS
-from tocsin.schedules.exclusions import local_day
-from tocsin.schedules.local import YEARS, first_moment
 
 # Request timeout, "too early", rate limiting and server errors are temporary; other client errors would occur again.
 RETRIED_STATUSES = frozenset({408, 425, 429})
@@ -181,29 +178,6 @@ def decide_recovery(policy: RetryPolicy, lease: ExpiredLease) -> Recovery:
     return Recovery.RETRY if is_retried else Recovery.FAIL
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Gap:
-    """Dropped scheduled times from `first` to `last`; `count` of them (`at_least` when counting was stopped)."""
-
-    first: datetime
-    last: datetime
-    count: int
-    at_least: bool
-    reason: GapReason | None = None  # None: missed in an outage
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CatchUpDecision:
-    """Decision about a due trigger: the time to fire (None: fire nothing), and the next time."""
-
-    fire: datetime | None
-    next: datetime | None
-    gap: Gap | None = None
-
-
-COUNT_LIMIT = 10_000  # maximum scheduled times counted in one gap; longer ones are reported as "at least"
-
-
 class Admission(Enum):
     """Decision of the overlap policy about a due run."""
 
@@ -212,126 +186,6 @@ class Admission(Enum):
     OVERLAP = "overlap"
     QUEUE_FULL = "queue_full"
     REPLACED = "replaced"
-
-
-def decide_catch_up(
-    schedule: schedules.Schedule,
-    policy: CatchUpPolicy,
-    scheduled_at: datetime,
-    now: datetime,
-    retention: timedelta = timedelta(days=30),
-    jitter: timedelta = timedelta(0),
-) -> CatchUpDecision:
-    """Decide about the scheduled time `scheduled_at`, due at `now`, and later ones that are due as well.
-
-    Times only count as missed when the oldest one is older than the window: until then every one is executed. After
-    that, `all` still executes each one, `latest` only the last, `none` none of them; dropped times are returned as
-    one gap. In all modes, times past the retention of runs are dropped, because the history cannot store them.
-
-    Excluded times never run. They are returned as a gap of their own for each day.
-
-    Jobs with different delays share the decision, so a time counts as due only when the whole `jitter` has passed.
-    """
-    now, retention = now - jitter, retention - jitter
-    if isinstance(schedule, schedules.CalendarSchedule) and schedule.exclusions is not None:
-        return _decide_with_exclusions(schedule, policy, scheduled_at, now, retention)
-    following = schedules.next_after(schedule, scheduled_at)
-    if now - scheduled_at <= timedelta(seconds=policy.window_sec):
-        return CatchUpDecision(fire=scheduled_at, next=following)
-    latest = schedules.latest_at_or_before(schedule, now, scheduled_at) or scheduled_at
-    horizon = now - retention
-    if policy.mode is CatchUp.NONE or latest < horizon:
-        return CatchUpDecision(
-            fire=None, next=schedules.next_after(schedule, now), gap=_gap(schedule, scheduled_at, latest)
-        )
-    if policy.mode is CatchUp.ALL:
-        if scheduled_at >= horizon:
-            return CatchUpDecision(fire=scheduled_at, next=following)
-        keep = schedules.next_after(schedule, horizon)
-    else:
-        keep = latest
-    if keep is None or keep == scheduled_at:
-        return CatchUpDecision(fire=scheduled_at, next=following)
-    before = (
-        schedules.latest_at_or_before(schedule, keep - timedelta(microseconds=1), scheduled_at)
-        or scheduled_at
-    )
-    return CatchUpDecision(
-        fire=keep, next=schedules.next_after(schedule, keep), gap=_gap(schedule, scheduled_at, before)
-    )
-
-
-def _decide_with_exclusions(
-    schedule: schedules.Schedule,
-    policy: CatchUpPolicy,
-    scheduled_at: datetime,
-    now: datetime,
-    retention: timedelta,
-) -> CatchUpDecision:
-    """Decide like `decide_catch_up`, but drop times only up to the next excluded one, which has its own gap."""
-    if schedules.excluded_times(schedule, scheduled_at, 1) is None:
-        late = now - scheduled_at > timedelta(seconds=policy.window_sec)
-        latest = (
-            schedules.latest_at_or_before(schedule, now, scheduled_at) or scheduled_at
-            if late
-            else scheduled_at
-        )
-        horizon = now - retention
-        keep = None if late and (policy.mode is CatchUp.NONE or latest < horizon) else latest
-        if keep is not None and policy.mode is CatchUp.ALL and late:
-            keep = scheduled_at if scheduled_at >= horizon else schedules.next_after(schedule, horizon)
-        if keep == scheduled_at:
-            return CatchUpDecision(fire=scheduled_at, next=schedules.next_stop(schedule, scheduled_at))
-        until = now if keep is None else min(now, keep - timedelta(microseconds=1))
-    else:
-        until = None
-    gap = stretch(schedule, scheduled_at, until)
-    return CatchUpDecision(fire=None, next=schedules.next_stop(schedule, gap.last), gap=gap)
-
-
-def past_start(schedule: schedules.Schedule, now: datetime) -> datetime | None:
-    """Return the instant in the past at which a new job with this schedule begins, if there is one."""
-    start = schedule.instant if isinstance(schedule, schedules.AtSchedule) else schedule.start
-    return start if start is not None and start <= now and not _has_whole_years(schedule) else None
-
-
-def _has_whole_years(schedule: schedules.Schedule) -> bool:
-    """Return whether `start` and `end` are the first and the last second of years, in local time or in UTC."""
-    if schedule.start is None or schedule.end is None or isinstance(schedule, schedules.AtSchedule):
-        return False
-    if schedule.start.year not in YEARS or schedule.end.year not in YEARS:
-        return False
-    return any(
-        all(
-            bound == first_moment(zone, local_day(zone, bound).replace(month=1, day=1))
-            for bound in (schedule.start, schedule.end + timedelta(seconds=1))
-        )
-        for zone in (schedule.time_zone, "UTC")
-    )
-
-
-def stretch(schedule: schedules.Schedule, first: datetime, until: datetime | None) -> Gap:
-    """Return the times from `first` on, up to `until`, that are all excluded, or all not.
-
-    Excluded ones end with their day. `until` is only optional if `first` is excluded.
-    """
-    if excluded := schedules.excluded_times(schedule, first, COUNT_LIMIT, until):
-        return Gap(
-            first=first,
-            last=excluded.last,
-            count=excluded.count,
-            at_least=excluded.at_least,
-            reason=GapReason.EXCLUDED,
-        )
-    assert until is not None
-    following = schedules.excluded_between(schedule, first, until, 1)
-    end = following[0].first - timedelta(microseconds=1) if following else until
-    return _gap(schedule, first, schedules.latest_at_or_before(schedule, end, first) or first)
-
-
-def _gap(schedule: schedules.Schedule, first: datetime, last: datetime) -> Gap:
-    count, capped = schedules.count_between(schedule, first, last, COUNT_LIMIT)
-    return Gap(first=first, last=last, count=count + 1, at_least=capped)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,16 +12,14 @@ express that, because its window limits the age of the oldest one.
 from __future__ import annotations
 
 import logging
-from datetime import datetime, timedelta
-from functools import lru_cache
+from datetime import datetime
 from uuid import UUID
 
 import msgspec
 from celery import current_app
 
 from tocsin import schedules
-from tocsin.model.job import CatchUpPolicy
-from tocsin.model.policy import decide_catch_up
+from tocsin.model.catch_up import exceeds_window, first_kept, stored_policy
 from tocsin.model.tasks.celery_task import cron_deadline
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.celery_tasks.current_rows import WithdrawnError
@@ -47,19 +45,16 @@ class MissedTimes:
         job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
         if job in self._dropped and scheduled_at < self._dropped[job]:
             return True
-        policy = _policy(msgspec.json.encode(claimed.job.get("catchUp") or {}))
+        policy = stored_policy(msgspec.json.encode(claimed.job.get("catchUp") or {}))
         first = min(scheduled_at, self._unsent.get(job, scheduled_at))
-        if now - first <= timedelta(seconds=policy.window_sec):
+        if not exceeds_window(policy, now - first):
             return False
         schedule = schedules.parse(claimed.job["schedule"])
         now -= schedule.jitter  # no time is late before its jitter has passed
-        decision = decide_catch_up(schedule, policy, first, now)
-        while decision.fire is None and decision.next is not None and decision.next <= now:
-            decision = decide_catch_up(schedule, policy, decision.next, now)  # excluded days come one by one
-        if decision.fire == first:
+        if (kept := first_kept(schedule, policy, first, now)) == first:
             return False
         self._unsent.pop(job, None)
-        self._dropped[job] = decision.fire or now
+        self._dropped[job] = kept or now
         return scheduled_at < self._dropped[job]
 
     def note_failed(self, claimed: Claimed) -> None:
@@ -70,11 +65,6 @@ class MissedTimes:
     def note_sent(self, claimed: Claimed) -> None:
         """Forget the outage: the broker takes messages again."""
         self._unsent.pop(claimed.lease.key.job_id, None)
-
-
-@lru_cache(100)
-def _policy(text: bytes) -> CatchUpPolicy:
-    return CatchUpPolicy.model_validate_json(text)
 
 
 def _check_deadline(claimed: Claimed, now: datetime) -> None:

@@ -19,7 +19,7 @@ from tests.beatshard.celery_beat.beat_processes import check_beat_settings
 from tests.beatshard.celery_beat.sending import NOW, claimed, received, result_of, runner_of
 from tests.support.paths import ROOT
 from tocsin import clock
-from tocsin.model.policy import decide_catch_up
+from tocsin.model.catch_up import decide_catch_up
 from tocsin.model.problems import parse_job
 from tocsin.model.tasks.celery_task import ROW_NAME
 from tocsin.store.attempts.records import Ending

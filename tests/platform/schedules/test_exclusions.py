@@ -12,8 +12,8 @@ import pytest
 
 from tests.platform.schedules import oracle
 from tocsin import schedules
+from tocsin.model.catch_up import decide_catch_up
 from tocsin.model.job import CatchUpPolicy
-from tocsin.model.policy import decide_catch_up
 from tocsin.model.status import GapReason
 from tocsin.schedules import ScheduleError, canonical, parse
 from tocsin.schedules.budget import step_budget

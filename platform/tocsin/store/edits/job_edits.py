@@ -26,10 +26,10 @@ from sqlalchemy.dialects.postgresql import insert
 from tocsin import schedules
 from tocsin.errors import InvalidError, Problem, StaleVersionError
 from tocsin.ids import partition_of
+from tocsin.model.catch_up import stretch
 from tocsin.model.defaults import known_extras
 from tocsin.model.job import JobDocument
 from tocsin.model.merge import is_same
-from tocsin.model.policy import stretch
 from tocsin.model.problems import parse_job, problems_under
 from tocsin.model.status import POSTPONED, GapReason, Reason, TriggerKind
 from tocsin.store.dependencies import waits

@@ -18,8 +18,8 @@ from uuid import UUID
 from tocsin import schedules
 from tocsin.clock import EPOCH
 from tocsin.errors import InvalidError, Problem
+from tocsin.model.catch_up import past_start
 from tocsin.model.job import CatchUpPolicy, JobDocument
-from tocsin.model.policy import past_start
 from tocsin.model.status import Overlap
 from tocsin.schedules.exclusions import nothing_left
 from tocsin.schedules.values import duration_text

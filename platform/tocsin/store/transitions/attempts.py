@@ -11,13 +11,12 @@ every running run with every key.
 """
 
 from tocsin.model.delivery import INQUIRY_SECONDS
-from tocsin.model.job import CatchUpPolicy
 from tocsin.model.status import REPLACED_ERROR
 from tocsin.model.tasks.polling import LAST_POLL_SECONDS
 from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store import earlier_releases
 from tocsin.store.run_sql import time_limits
-from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE, WAS_PAUSED
+from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE
 from tocsin.store.run_sql.large_values import IS_OUTLINE
 from tocsin.store.run_sql.routing import POOL
 
@@ -233,38 +232,14 @@ WHERE r.partition_id = l.partition_id AND r.job_id = l.job_id AND r.scheduled_at
 RETURNING l.reason, l.error, l.http_status, l.traceback
 """
 
-_CATCH_UP = CatchUpPolicy()
-# Takes back the start of claimed runs that their catch-up policy skips; see `attempts/overdue.py`.
-# Index: jobs_pkey, runs_pkey. Cost: four probes per run. The outage was longer than the window if the last run before
-# the window still waited when this one was created. Not `fired_at`, which changes when a run is sent again.
-MARK_MISSED = f"""
-WITH clock AS MATERIALIZED (SELECT clock_timestamp() - %(available)s * interval '1 second' AS available_at),
-missed AS MATERIALIZED (
+# Takes back the start of claimed runs that their catch-up policy skips; see `attempts/overdue.py`. Index: runs_pkey.
+MARK_MISSED = """
+WITH missed AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
          AS k (partition_id, job_id, scheduled_at)
     JOIN runs r USING (partition_id, job_id, scheduled_at)
-    JOIN jobs j USING (partition_id, job_id)
-    CROSS JOIN clock c
-    CROSS JOIN LATERAL (
-        SELECT coalesce(j.definition #>> '{{catchUp,mode}}', '{_CATCH_UP.mode}') AS mode,
-               coalesce((j.definition #>> '{{catchUp,windowSec}}')::float8, {_CATCH_UP.window_sec})
-               * interval '1 second' AS span
-    ) p
-    WHERE ON_DAYS(r.scheduled_at) AND r.origin = 'schedule' AND r.created_at < c.available_at
-      AND p.mode <> 'all' AND j.gate IS NULL AND j.overlap NOT IN ('queue', 'queue_one')
-      AND r.upstreams IS NULL AND (j.extras ? 'after') IS NOT TRUE
-      AND (r.account @> '[{{"wait": "team_limit"}}]') IS NOT TRUE AND NOT {WAS_PAUSED}
-      AND (SELECT o.attempt = 1 AND coalesce(o.started_at, o.finished_at, 'infinity')
-                                    > greatest(r.created_at, o.created_at + p.span)
-           FROM runs o WHERE o.partition_id = r.partition_id AND o.job_id = r.job_id AND o.origin = 'schedule'
-             AND o.scheduled_at <= least(r.scheduled_at, c.available_at - p.span)
-             AND o.created_at < c.available_at - p.span AND ON_DAYS(o.scheduled_at)
-           ORDER BY o.scheduled_at DESC LIMIT 1)
-      AND (p.mode = 'none' OR EXISTS (
-           SELECT FROM runs n WHERE n.partition_id = r.partition_id AND n.job_id = r.job_id
-             AND n.scheduled_at > r.scheduled_at AND ON_DAYS(n.scheduled_at) AND n.origin = 'schedule'
-             AND n.status NOT IN ('skipped', 'cancelled') OFFSET 0))
+    WHERE ON_DAYS(r.scheduled_at)
     ORDER BY r.partition_id, r.job_id, r.scheduled_at
     FOR NO KEY UPDATE OF r
 )

@@ -20,7 +20,7 @@ from typing import Any
 from msgspec.structs import replace
 from psycopg import Connection
 
-from tocsin.model.policy import CatchUpDecision
+from tocsin.model.catch_up import CatchUpDecision
 from tocsin.store.shards.arrays import array, text_array
 from tocsin.store.shards.connections import CUSTOM_PLANS_SQL, named_rows, session_settings
 from tocsin.store.shards.day_ranges import MAX_DAYS, Days

@@ -34,8 +34,9 @@ from psycopg.rows import args_row
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
+from tocsin.model.catch_up import CatchUpDecision
 from tocsin.model.job import After
-from tocsin.model.policy import Admission, CatchUpDecision, Limit, admit, admit_requested
+from tocsin.model.policy import Admission, Limit, admit, admit_requested
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
 from tocsin.store import earlier_releases
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS

@@ -21,8 +21,8 @@ from pydantic import ValidationError
 
 from tocsin import schedules
 from tocsin.errors import TocsinError
+from tocsin.model.catch_up import CatchUpDecision, decide_catch_up, exceeds_window
 from tocsin.model.job import CatchUpPolicy
-from tocsin.model.policy import CatchUpDecision, decide_catch_up
 from tocsin.store.schema import days
 from tocsin.store.shards.arrays import array
 
@@ -168,7 +168,7 @@ class PlanCache:
         if spec is None:
             return None
         jitter = timedelta(microseconds=key[2])
-        late = now - key[1] - jitter > timedelta(seconds=spec.catch_up.window_sec)
+        late = exceeds_window(spec.catch_up, now - key[1] - jitter)
         plan = None if late else self._plans.get(key)
         if plan is None:
             try:
