@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 from tests.support import reaper
 from tests.support.paths import ROOT
+from tests.support.patience import PATIENCE
 from tests.support.process_table import command_of
 
 _END_SECONDS = 30.0
@@ -59,6 +60,6 @@ class Session:
         reaper.kill([leftover.pid for leftover in left])
         assert self._reaper.stdin is not None
         self._reaper.stdin.close()
-        self._reaper.wait(2 * _END_SECONDS)
+        self._reaper.wait(PATIENCE)
         self._reaper = None
         return left

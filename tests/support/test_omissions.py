@@ -46,6 +46,7 @@ def test_missing_service_fails_only_in_ci(
     tmp_path: Path, ci: str, code: int, report: str, counts: str
 ) -> None:
     (tmp_path / "test_inner.py").write_text(TESTS)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = linux")
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.support.omissions"]
     with Process(command, env={"PYTHONPATH": str(ROOT), "CI": ci, OMIT_NOTHING: ""}, cwd=tmp_path) as session:
         assert session.wait() == code

@@ -371,4 +371,5 @@ def patch_asyncio() -> None:
     asyncio.all_tasks = all_tasks
     asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]
     if sys.version_info >= (3, 12):
-        asyncio.wait_for, asyncio.gather = python_311.wait_for, python_311.gather  # noqa: TID251
+        asyncio.wait_for = python_311.wait_for  # noqa: TID251
+        asyncio.gather = python_311.gather
