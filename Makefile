@@ -22,7 +22,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check constraints docs site test test-slow test-image test-long release-check root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean offline-images compose-test cluster-test
+.PHONY: help dev install check constraints docs site test test-slow test-image test-long release-check search root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean offline-images compose-test cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -41,11 +41,14 @@ test-slow: services install ## The tests that CI adds: outages, upgrades, chaos,
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)
 
-test-long: services install ## The long forms, which the release check runs; hours, so select with PYTEST_ARGS
+test-long: services install ## The long forms, which the release gate runs; select with PYTEST_ARGS
 	@$(BIN)/python -m pytest -m long --timeout=1800 $(PYTEST_ARGS)
 
-release-check: root services install ## Other versions, the long tests and the mutants; resumes after a failure; ARGS="--restart"
+release-check: root services install ## The release gate: other versions and the long tests, on one commit; ARGS="--only matrix"
 	@TEST_OMIT_NOTHING=1 $(BIN)/python ops/release/check.py $(ARGS)
+
+search: services install ## Run the random tests with new seeds for MINUTES (60), and then the mutants
+	@MAKEFLAGS= ARGS= TEST_OMIT_NOTHING=1 $(BIN)/python ops/release/search.py $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
 
 check: lint types ## Check in a minute, without services: style, types, and the tests that need none and are quick
 	@$(BIN)/python -m pytest -q -n auto --maxprocesses 4 -p no:celery -p no:docker_tools \

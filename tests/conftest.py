@@ -138,6 +138,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     cases = item.get_closest_marker("ci_cases")
     if cases and item.callspec.id not in cases.args:  # type: ignore[attr-defined]
         item.add_marker(pytest.mark.long)
+    if "search_seed" in fixtures:
+        item.add_marker(pytest.mark.search)
+        item.add_marker(pytest.mark.long)
     if item.get_closest_marker("long") or item.get_closest_marker("image"):
         item.add_marker(pytest.mark.slow)
 
@@ -209,6 +212,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def _reset_config_logger() -> None:
     """Restore the warnings about settings, which `tocsin dev` switches off when a test calls it in this process."""
     logging.getLogger("tocsin.config").setLevel(logging.NOTSET)
+
+
+@pytest.fixture
+def search_seed() -> int:
+    """Return the first seed of a random test: a new one in `make search`, and otherwise always the same."""
+    return int(os.environ.get("SEARCH_SEED", "100"))
 
 
 def _has_memory_disk() -> bool:

@@ -1,4 +1,4 @@
-# Changes get `.ci/run` on the oldest Python and `make test` on the others. The checks before a release run nightly and for tags.
+# Changes get `.ci/run` on the oldest Python and `make test` on the others. The release gate runs nightly and for tags, and the search nightly.
 name: CI
 
 on:
@@ -57,31 +57,14 @@ jobs:
   release-check:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
-    timeout-minutes: 75 # the installation, and an hour for the step
+    timeout-minutes: 90
     container:
       image: python:3.11-bookworm
       options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
     strategy:
       fail-fast: false
       matrix:
-        steps:
-          - matrix-oldest
-          - matrix-newest
-          - long-chaos
-          - long-sequences-1
-          - long-sequences-2
-          - long-sequences-3
-          - long-sequences-4
-          - long-ledgers
-          - long-deployments
-          - long-workflows
-          - long-celery-redis
-          - long-celery-other
-          - long-ops
-          - long-e2e
-          - long-interfaces
-          - long-other
-          - mutant
+        steps: [long-tests, long-chaos, matrix-oldest, matrix-newest]
     steps:
       - uses: actions/checkout@v4
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
@@ -91,4 +74,21 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: release-check-${{ matrix.steps }}
-          path: build/release-check/*.log
+          path: build/release-check/*/*.log
+
+  search:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size 8g --volume /tmp
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make search MINUTES=120
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: search
+          path: build/search

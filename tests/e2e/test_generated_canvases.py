@@ -74,13 +74,21 @@ def compare(shop, seeds, monkeypatch):
         pytest.fail("\n".join(differences))
 
 
-@pytest.mark.parametrize("count", [6, pytest.param(125, marks=pytest.mark.long)])
-@pytest.mark.parametrize("pool", POOLS)
-def test_generated_canvases_agree_with_stock_celery(shop, pool, count, monkeypatch):
-    (options, env), first = POOLS[pool], list(POOLS).index(pool) * count
+def compare_in_pool(shop, pool, first, count, monkeypatch):
+    (options, env), first = POOLS[pool], first + list(POOLS).index(pool) * count
     shop.worker(**APP)
     with shop.celery_worker(options, **env):
         compare(shop, range(first, first + count), monkeypatch)
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_generated_canvases_agree_with_stock_celery(shop, pool, monkeypatch):
+    compare_in_pool(shop, pool, 0, 6, monkeypatch)
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_further_canvases_agree_with_stock_celery(shop, pool, search_seed, monkeypatch):
+    compare_in_pool(shop, pool, search_seed, 30, monkeypatch)
 
 
 @pytest.mark.long

@@ -1,86 +1,71 @@
-"""`make release-check` divides the long tests among its steps, and resumes after a failure."""
+"""`make release-check` judges one commit, and `make search` uses new seeds."""
 
 from __future__ import annotations
 
-import json
 import runpy
-import sys
-from pathlib import Path
+import subprocess
+from itertools import islice
 
 import pytest
 import yaml
-from _pytest.mark import KeywordMatcher
-from _pytest.mark.expression import Expression
 
 from tests.support.paths import ROOT
 
-CHECK = runpy.run_path(str(ROOT / "ops/release/check.py"))
-_TESTS = """
-from pathlib import Path
-
-def record(name):
-    with Path(__file__).with_name("calls").open("a") as file:
-        file.write(name + " ")
-
-def test_good():
-    record("good")
-
-def test_broken():
-    record("broken")
-    assert Path(__file__).with_name("repaired").exists()
-"""
+CHECK, SEARCH = (runpy.run_path(str(ROOT / f"ops/release/{name}.py")) for name in ("check", "search"))
+COMMIT = [
+    "git",
+    "-c",
+    "user.name=Test",
+    "-c",
+    "user.email=test@example.com",
+    "commit",
+    "--allow-empty",
+    "-qm",
+    "Change",
+]
 
 
-@pytest.mark.slow
-def test_only_failed_steps_are_repeated_until_all_pass(tmp_path: Path) -> None:
-    (tmp_path / "test_sample.py").write_text(_TESTS)
-    calls, step = tmp_path / "calls", CHECK["Step"]
-    pytest = ("env", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable, "-m", "pytest", str(tmp_path))
-    steps = {"tests": step(pytest, True), "other": step(("sh", "-c", f"printf 'other ' >> {calls}"))}
-
-    def check() -> tuple[bool, list[str]]:
-        calls.write_text("")
-        return CHECK["run_steps"](steps, tmp_path / "results"), calls.read_text().split()
-
-    assert check() == (False, ["good", "broken", "other"])
-    (tmp_path / "repaired").touch()
-    assert check() == (True, ["broken"])
-    assert check() == (True, ["good", "broken", "other"])
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    (tmp_path / ".gitignore").write_text("build")
+    for command in (["git", "init", "-q"], ["git", "add", "."], COMMIT):
+        subprocess.run(command, cwd=tmp_path, check=True)
+    return tmp_path
 
 
-def test_result_of_a_concurrent_call_is_kept(tmp_path: Path) -> None:
-    record, other = tmp_path / "results.json", '{"other": {"code": 1, "seconds": 1, "commit": ""}}'
-    steps = {"own": CHECK["Step"](("sh", "-c", 'echo "$0" > "$1"', other, str(record)))}
-    assert CHECK["run_steps"](steps, tmp_path)
-    assert json.loads(record.read_text()).keys() == {"own", "other"}
+def test_passed_step_counts_only_for_its_commit(checkout, capsys):
+    steps = {name: ("sh", "-c", f"echo {name} >> build/calls; {name}") for name in ("false", "true")}
+    assert CHECK["run_steps"](steps, checkout, only="true")
+    assert "1 of 2 steps passed" in capsys.readouterr().out
+    assert not CHECK["run_steps"](steps, checkout)
+    subprocess.run(COMMIT, cwd=checkout, check=True)
+    assert not CHECK["run_steps"](steps, checkout)
+    assert (checkout / "build/calls").read_text().split() == ["true", "false", "false", "true"]
 
 
 @pytest.mark.parametrize(
-    ("test", "step"),
-    [
-        ("ops/chaos/test_seeds.py/test_bench", "long-chaos"),
-        ("e2e/combined/test_random_sequences.py/test_model[124]", "long-sequences-2"),
-        ("e2e/combined/test_random_sequences.py/test_model[900]", "long-sequences-4"),
-        ("tasks/workflows/test_random_ledgers.py/test_programs[1000]", "long-ledgers"),
-        ("new/test_new.py/test_new", "long-other"),
-    ],
+    ("change", "message"), [(COMMIT, "during the step"), (["touch", "new.py"], "new.py")]
 )
-def test_long_test_belongs_to_exactly_one_step(test: str, step: str) -> None:
-    steps, keywords = CHECK["release_steps"](), KeywordMatcher({"long", *test.split("/")})
-    expressions = {name: Expression.compile(steps[name].command[-1]) for name in CHECK["LONG_STEPS"]}
-    assert [name for name, expression in expressions.items() if expression.evaluate(keywords)] == [step]
+def test_step_does_not_count_if_the_checkout_changes(checkout, change, message):
+    with pytest.raises(SystemExit, match=message):
+        CHECK["run_steps"]({"step": change}, checkout)
+    assert list(checkout.rglob("*.passed")) == []
 
 
-def test_each_step_has_its_own_github_job_except_the_mutants() -> None:
+def test_github_runs_each_step_and_the_search():
     jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]
-    names = [name for name in CHECK["release_steps"]() if not name.startswith("mutant")]
-    assert jobs["release-check"]["strategy"]["matrix"]["steps"] == [*names, "mutant"]
+    assert jobs["release-check"]["strategy"]["matrix"]["steps"] == list(CHECK["STEPS"])
+    assert any(step.get("run", "").startswith("make search") for step in jobs["search"]["steps"])
 
 
-def test_step_over_the_time_limit_stays_marked(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    for limit, command, is_marked in ((3600, "false", False), (0, "false", True), (3600, "true", True)):
-        monkeypatch.setitem(CHECK["run_steps"].__globals__, "MAX_STEP_SECONDS", limit)
-        CHECK["run_steps"]({"step": CHECK["Step"]((command,))}, tmp_path)
-        assert ("OVER AN HOUR" in capsys.readouterr().out) == is_marked
+def test_search_has_new_seeds_until_its_time_is_over():
+    first, second = (list(islice(SEARCH["searches"](60), 4)) for _ in range(2))
+    assert len({*first, *second}) == 8
+    assert list(SEARCH["searches"](0)) == []
+
+
+def test_search_continues_after_a_failure_and_prints_its_command(tmp_path, capsys):
+    assert SEARCH["run_commands"](["false SEED=7", "echo later"], tmp_path) == 1
+    assert "false SEED=7: FAILED" in capsys.readouterr().out
+    assert (tmp_path / "2.log").read_text() == "later\n"

@@ -75,12 +75,16 @@ def compare(shop: Shop, other_broker: str, seed: int, python: Path | str, env: d
     assert (runs["stock"] - runs["hooked"], runs["hooked"] - runs["stock"]) == ({}, {})
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 10))
 def test_same_tasks_arrive_with_and_without_the_hook(
-    shop: Shop, other_broker: str, seed: int, tmp_path: Path
+    shop: Shop, other_broker: str, search_seed: int, tmp_path: Path
 ) -> None:
-    compare(shop, other_broker, seed, sys.executable, {"PYTHONPATH": str(install_track(tmp_path / "track"))})
+    compare(
+        shop,
+        other_broker,
+        search_seed,
+        sys.executable,
+        {"PYTHONPATH": str(install_track(tmp_path / "track"))},
+    )
 
 
 @pytest.mark.long

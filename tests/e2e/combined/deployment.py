@@ -59,6 +59,7 @@ class Loop:
     down: bool = False
     halted: bool = False
     owns_first: bool = True
+    owned: int = 1
 
     def owns(self, partition: int) -> bool:
         return partition in self.epochs

@@ -108,6 +108,25 @@ async def simulated(*_) -> str:
     return at
 
 
+@activity
+async def echo(number: int) -> int:
+    return number
+
+
+@workflow(name="flows.fanned")
+async def fanned(count: int) -> None:
+    """Run activities and a child, and then wait for a signal."""
+    closed = asyncio.Event()
+
+    @workflow.signal
+    def close() -> None:
+        closed.set()
+
+    if count:
+        await asyncio.gather(*map(echo, range(count)), fanned.child(0))
+        await closed.wait()
+
+
 class RecordedWorkflows(Runner):
     """The real runner of workflows, whose claims count as calls."""
 
@@ -143,7 +162,7 @@ class DrivenWorker(AttemptObserver):
         self._context = WorkerContext(
             settings=settings, worker_id="w-1", queues=consumed(Tier, ["default"], 1, ("", WORKFLOW, ACTIVITY)),
             acks=self, observer=self, secrets=SecretCache(settings.shards, settings.secret_keys),
-            catalog=Catalog([simulated], [self.targets]),
+            catalog=Catalog([simulated, fanned], [self.targets, echo]),
         )  # fmt: skip
         loop = self._runner.get_loop()
         self._groups = runners.slot_groups(self._context, None, None, loop)

@@ -544,22 +544,18 @@ def test_backlog_under_skip_agrees_with_the_model(tocsin: Deployment) -> None:
     sequence.teardown()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("number", range(100, 180, 4))
-def test_two_thousand_sequences_agree_with_the_model(tocsin: Deployment, number: int) -> None:
-    steps = sum((check(tocsin, number + offset, 25) for offset in range(4)), Counter())
+def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:
+    steps = sum((check(tocsin, search_seed + offset, 25) for offset in range(4)), Counter())
     # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
-    for further in range(number * 100, number * 100 + 8):
+    for further in range(search_seed * 100, search_seed * 100 + 8):
         if alphabet.operations_of(tocsin.requests) < set(alphabet.GENERATED_OPERATIONS):
             steps += check(tocsin, further, 25, FailingWorkflows)
     print(f"\n{dict(steps)}")
     assert alphabet.operations_of(tocsin.requests) == set(alphabet.GENERATED_OPERATIONS)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("number", [200, 204])
-def test_repairs_of_workflows_agree_with_the_model(tocsin: Deployment, number: int) -> None:
-    steps = sum((check(tocsin, number + offset, 25, FailingWorkflows) for offset in range(4)), Counter())
+def test_repairs_of_workflows_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:
+    steps = sum((check(tocsin, search_seed + offset, 25, FailingWorkflows) for offset in range(4)), Counter())
     print(f"\n{dict(steps)}")
     assert steps["reset"] > 0
     assert steps["continue"] > 0

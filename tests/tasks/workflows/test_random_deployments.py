@@ -230,7 +230,5 @@ def test_live_workflows_of_the_previous_release_end_after_the_upgrade(
     assert not [name for ledger in ledgers.values() for name in ledger if name.endswith("-old")]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("first", range(0, 2000, 500))
-def test_two_thousand_programs(shop: Shop, application: Application, first: int) -> None:
-    check(shop, application, range(first, first + 500))
+def test_further_programs(shop: Shop, application: Application, search_seed: int) -> None:
+    check(shop, application, range(search_seed, search_seed + 200))

@@ -63,10 +63,8 @@ def test_no_effect_is_repeated_lost_or_begun_too_late(sharded_incidents: Inciden
     check(sharded_incidents, map(int, chosen.split(",")) if chosen else range(30))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("first", range(0, 5000, 500))
-def test_five_thousand_programs(sharded_incidents: Incidents, first: int) -> None:
-    check(sharded_incidents, range(first, first + 500))
+def test_effects_of_further_programs(sharded_incidents: Incidents, search_seed: int) -> None:
+    check(sharded_incidents, range(search_seed, search_seed + 250))
 
 
 @pytest.mark.slow
@@ -74,20 +72,20 @@ def test_same_work_keeps_its_key_and_other_work_never_gets_it(incidents: Inciden
     check(incidents, range(24), IDENTITY_DRIVERS)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("first", range(0, 1000, 250))
-def test_identity_in_a_thousand_programs(incidents: Incidents, first: int) -> None:
-    check(incidents, range(first, first + 250), IDENTITY_DRIVERS)
+def test_identity_in_further_programs(incidents: Incidents, search_seed: int) -> None:
+    check(incidents, range(search_seed, search_seed + 100), IDENTITY_DRIVERS)
 
 
 @pytest.mark.slow
-@pytest.mark.ci_cases("30")
-@pytest.mark.parametrize("count", [30, 1000])
-def test_faults_at_commits_lose_no_request(incidents: Incidents, count: int) -> None:
-    check(incidents, range(count), (FaultDriver,), **FAULTS)
+def test_faults_at_commits_lose_no_request(incidents: Incidents) -> None:
+    check(incidents, range(30), (FaultDriver,), **FAULTS)
     faults = Counter(incidents.ledger("faults").lines())
     print(dict(faults))
     assert {fault.split()[-1] for fault in faults} == {"failed", "unconfirmed", "frozen"}
+
+
+def test_faults_in_further_programs(incidents: Incidents, search_seed: int) -> None:
+    check(incidents, range(search_seed, search_seed + 100), (FaultDriver,), **FAULTS)
 
 
 @pytest.mark.long

@@ -213,11 +213,15 @@ class RandomDeployment:
                 self.stopped += 1
 
 
-@pytest.mark.ci_cases("0-3")
-@pytest.mark.parametrize(("seed", "deployments"), [(0, 3), *((seed, 7) for seed in range(1, 9))])
-def test_work_ends_although_every_release_is_stopped_as_soon_as_it_can_be(
-    shop_releases, seed, deployments
-) -> None:
+def test_work_ends_although_every_release_is_stopped_as_soon_as_it_can_be(shop_releases) -> None:
+    deploy_and_stop(shop_releases, seed=0, deployments=3)
+
+
+def test_work_ends_in_further_deployments(shop_releases, search_seed) -> None:
+    deploy_and_stop(shop_releases, search_seed, deployments=7)
+
+
+def deploy_and_stop(shop_releases, seed, deployments) -> None:
     test = RandomDeployment(shop_releases, seed)
     for _ in range(deployments):
         steps = [test.add_work] * 3 + [test.end_work] * 2 + [test.random.choice([test.move, test.roll_back])]

@@ -11,6 +11,10 @@ def test_random_programs_decide_the_same_in_each_process() -> None:
     assert differences(float("inf"), seed=1, programs=60) == ({}, 60)
 
 
+def test_further_programs_decide_the_same(search_seed: int) -> None:
+    assert differences(float("inf"), search_seed, programs=500) == ({}, 500)
+
+
 @pytest.mark.slow
 def test_deliberate_difference_is_detected() -> None:
     with second_process() as other:
