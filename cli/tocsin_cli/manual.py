@@ -8,6 +8,14 @@ from pathlib import Path
 from tocsin_cli.packaged import packaged
 
 _FOLDERS = ("start", "guides", "operation", "reference")  # in the order of preference
+# Former pages, whose names remain topics of `tocsin help`, and the pages that have their content.
+_MERGED_PAGES = {
+    "guides/running-again": "guides/backfills",
+    "reference/celery-steps": "reference/celery-task-rules",
+    "reference/database-rules": "reference/server-requirements",
+    "reference/process-tasks": "reference/task-kinds",
+    "reference/temporal-and-dbos": "start/comparison",
+}
 _ENDING = re.compile(r"(?<=\w{3})(?:ation|ies|ied|ing|es|ed|e|y|(?<!s)s)$")
 
 
@@ -20,6 +28,7 @@ def pages() -> dict[str, Path]:
 def page(name: str) -> Path | None:
     """Return the page with this name, or with this path as in a link."""
     name = name.removeprefix("../").removesuffix(".md")
+    name = next((new for old, new in _MERGED_PAGES.items() if name in (old, Path(old).name)), name)
     paths = packaged("docs").glob("*/*.md")
     return pages().get(name) or next(
         (path for path in paths if f"{path.parent.name}/{path.stem}" == name), None

@@ -9,6 +9,7 @@ from typer.main import get_command
 
 from tests.cli.conftest import Cli
 from tests.support.manual import check
+from tocsin_cli import manual
 from tocsin_cli.command_table import COMMANDS, OLD_COMMANDS
 from tocsin_cli.help_examples import EXAMPLES, examples_of
 from tocsin_cli.main import app
@@ -83,3 +84,17 @@ def test_help_of_a_command_has_an_example(command: str, cli: Cli) -> None:
 def test_suggestions_do_not_mislead(line: str, fix: str, cli: Cli) -> None:
     result = cli(*line.split())
     assert (result.code, result.err.splitlines()[-1]) == (2, f"  fix: {fix}")
+
+
+@pytest.mark.parametrize(
+    ("former_name", "name"),
+    [
+        ("running-again", "backfills"),
+        ("celery-steps", "celery-task-rules"),
+        ("database-rules", "server-requirements"),
+        ("reference/process-tasks", "task-kinds"),
+        ("../reference/temporal-and-dbos.md", "comparison"),
+    ],
+)
+def test_merged_pages_are_found_by_their_former_names(former_name: str, name: str) -> None:
+    assert manual.page(former_name) == manual.pages()[name]

@@ -1,7 +1,7 @@
 """End of life of the rows of every table, and the deletion of expired rows during maintenance.
 
 Each table is partitioned by day (`days.DAILY`), or is in RULES, WITH_JOB or UNLIMITED; a test checks that.
-docs/reference/database-rules.md has the same for operators.
+docs/reference/server-requirements.md has the same for operators.
 """
 
 from __future__ import annotations
