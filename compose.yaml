@@ -43,7 +43,7 @@ x-tocsin: &tocsin
   pull_policy: never # the service `api` builds it
   environment: *settings
   extra_hosts: ["host.docker.internal:host-gateway"]
-  depends_on:
+  depends_on: &servers
     api: {condition: service_healthy}
     rabbitmq: {condition: service_healthy}
     zookeeper: {condition: service_healthy}
@@ -146,6 +146,7 @@ services:
   celery:
     <<: *app
     hostname: celery
+    depends_on: {<<: *servers, redis: {condition: service_healthy}}
     init: true
     command:
       - sh

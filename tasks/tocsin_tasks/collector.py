@@ -34,7 +34,7 @@ class WorkerMetrics(Collector):
         )
         slots = GaugeMetricFamily(
             "tocsin_worker_slots",
-            "Slots for runs; containers have separate slots.",
+            "Slots for runs; kinds with their own queues have separate slots.",
             labels=["task", "state"],
         )
         executor = self._app.executor

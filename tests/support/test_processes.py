@@ -81,7 +81,7 @@ def test_leftover_is_named_and_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     session.begin()
     with subprocess.Popen(["sleep", "600"]) as left:
         [leftover] = session.end()
-        assert (leftover.pid, leftover.command) == (left.pid, "sleep 600 ")
+        assert (leftover.pid, leftover.command) == (left.pid, "sleep 600")
         assert left.wait(PATIENCE) == -signal.SIGKILL
     assert session.end() == []
 

@@ -2,7 +2,7 @@
 
 `submit` is called by the consumer's thread; acknowledgements go back through `Acknowledgements`. `stop` drains: no
 new runs are claimed, and attempts have `drain_timeout` to end. Those that do not end are stopped, and another
-worker resumes them; an activity fails with `lease_expired` instead, because each execution counts as an attempt.
+worker resumes them; an activity without heartbeats fails with `lease_expired` instead.
 Containers are released as soon as the drain begins.
 
 Weakness: all attempts share this loop, so code that blocks it also stops the heartbeats; the leases then expire,

@@ -67,7 +67,7 @@ def _no_password() -> str:
 @contextmanager
 def _file(text: str) -> Iterator[str]:
     if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("client-certificate", os.MFD_CLOEXEC)
+        descriptor = os.memfd_create("client-certificate")
         try:
             os.write(descriptor, text.encode())
             yield f"/proc/self/fd/{descriptor}"

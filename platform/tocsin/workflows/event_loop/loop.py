@@ -371,5 +371,4 @@ def patch_asyncio() -> None:
     asyncio.all_tasks = all_tasks
     asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]
     if sys.version_info >= (3, 12):
-        asyncio.wait_for = python_311.wait_for  # noqa: TID251
-        asyncio.gather = python_311.gather
+        python_311.install()

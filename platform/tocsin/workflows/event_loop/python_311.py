@@ -71,3 +71,9 @@ def gather(*awaitables: Any, return_exceptions: bool = False) -> Any:
         partial(delayed.set_exception, error) if error else partial(delayed.set_result, gathered.result())
     )
     return delayed
+
+
+def install() -> None:
+    """Replace both functions of asyncio."""
+    asyncio.wait_for = wait_for  # noqa: TID251
+    asyncio.gather = gather
