@@ -94,7 +94,8 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         commands = []
     elif event := origin.get("resetEvent"):
         commands = [
-            f"{reset} --event {event}  # repeats {origin['name']} (one attempt) and all work after that event"
+            f"{reset} --repeat-failed  # repeats {origin['name']} (one attempt) with its idempotency key",
+            f"{reset} --event {event}  # or repeats all work after that event, with new keys",
         ]
     else:
         commands = [

@@ -129,7 +129,9 @@ def test_finished_work_inside_a_failed_child_is_counted(
     assert main.run(["workflow", "get", name, "--server", str(client.base_url).removesuffix("v1/")]) == 0
     details = capsys.readouterr().out
     assert re.search(
-        "Raised in workflows.stuck.verify.*raise ConnectionError.*--event 5 ", details, re.DOTALL
+        "Raised in workflows.stuck.verify.*raise ConnectionError.*--repeat-failed .*--event 5 ",
+        details,
+        re.DOTALL,
     )
 
     page = console.open(f"runs/{run}")

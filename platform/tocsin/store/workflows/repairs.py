@@ -48,7 +48,9 @@ from tocsin.workflows.values.exact_json import from_text, with_text
 
 # Requests that a repair repeats although they are no causes: their numbers by the run ID of their workflow.
 FailedRequests = Mapping[str, Collection[int]]
-_NOT_REPEATED = "(the reset has not repeated it, because it has one attempt; a reset with --event does)"
+_NOT_REPEATED = (
+    "(the reset has not repeated it, because it has one attempt; a reset with --repeat-failed does)"
+)
 _IS_LINK = runs.c.own["task"]["workflow"]["name"].astext == lookup.LINK
 _INTERRUPTED = {
     "reason": Reason.CANCELLED.value,
