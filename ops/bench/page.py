@@ -217,21 +217,10 @@ def text(results: Results) -> str:
         jobs=number(_medians(results)["plain, burst, jobs"]),
         others=f"{others}The other figures are measured once.",
     )
-    subjects = {
-        "clients": "Workflows and `apply`",
-        "backlog": "Backlog of workflows",
-        "values": "Workflows with values",
-        "beats": "Celery beat",
-        "spread": "Steady loads",
-        "shapes": "All other figures",
-    }
-    dates = "".join(
-        f"- {subject}: {_date(results[bench])}\n" for bench, subject in subjects.items() if bench in results
-    )
     machine = results["shapes"]["machine"].partition("; tocsin")[
         0
     ]  # the page of all figures has the libraries
-    return f"# Performance\n\n{_JOBS}{answers}{method}{machine}.\n\n{dates}"
+    return f"# Performance\n\n{_JOBS}{answers}{method}{machine}. The list of all figures has the date and the commit of each benchmark.\n"
 
 
 def _medians(results: Results) -> dict[str, float]:
@@ -250,16 +239,20 @@ def _headline(results: Results) -> str:
     rows = [
         f"| [Speed](docs/operation/performance.md) on {cores}, with database and broker | tocsin | Others |",
         "|---|---|---|",
-        f"| {number(values['entries'])} entries of `beat_schedule` due together, 99 % sent within | {own} | RedBeat: {redbeat}, celery beat: {beat} |",
+        f"| {number(values['entries'])} entries of `beat_schedule` due together, 99 % sent to Redis within | {own} | RedBeat: {redbeat}, celery beat: {beat} |",
         f"| {number(values['plain, burst, jobs'])} calls due together, to hosts that take 0.3 s, 99 % started within | {plain} with HTTP, {usual} with signed HTTPS | |",
     ]
-    for steps in (1, 10):
-        own, peer = (
-            f"{number(values[f'{system} with threads, {steps}-step, rate'])} a second,"
-            f" {number(values[f'{system} with threads, {steps}-step, alone'])} ms for one alone"
-            for system in ("tocsin", "DBOS")
-        )
-        rows.append(f"| {steps}-step workflows, called from threads | {own} | DBOS: {peer} |")
+    records = next(
+        name.removeprefix("DBOS") for name in values if name.startswith("DBOS") and "records" in name
+    )
+    for subject, figure, unit in (
+        ("Workflows of 10 empty steps, from 32 threads", " with threads, 10-step, rate", "a second"),
+        ("One workflow of 10 empty steps", " with threads, 10-step, alone", "ms"),
+        (records.removeprefix(", "), records, "s"),
+    ):
+        ours, theirs = values[f"tocsin{figure}"], values[f"DBOS{figure}"]
+        peer = "DBOS is faster" if (theirs > ours) == figure.endswith("rate") else "DBOS"
+        rows.append(f"| {subject} | {number(ours)} {unit} | {peer}: {number(theirs)} {unit} |")
     return "\n".join(rows)
 
 
@@ -288,7 +281,8 @@ def _backlog(results: Results) -> str:
     return (
         "\n\nIn a [backlog](../internals/benchmarks.md#backlog-of-workflows), many workflows are started without waiting for their"
         " results. Absurd is a library whose workers poll PostgreSQL. With two workers each, tocsin is"
-        f" {one['ratio']:.1f} times as fast as Absurd for workflows of one step, and {ten['ratio']:.1f} times as fast for ten steps.\n\n"
+        f" {one['ratio']:.1f} times as fast as Absurd for workflows of one step, and {ten['ratio']:.1f} times as fast for ten steps."
+        " These factors are medians of the ratios in each round, so they differ from the ratios in the table.\n\n"
         f"| | 1 step, backlog | 10 steps, backlog |\n|---|---:|---:|{rows}"
     )
 
