@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.encoding import queue_of
-from beatshard.services.periodic_service import SESSION, PeriodicService
+from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
 from tocsin.config import topology
 from tocsin.config.settings import Settings
 from tocsin.store.attempts import reaping
@@ -28,7 +28,7 @@ class LostMessages(PeriodicService):
     """Service that finds lost messages within a lease, like the runs that the worker had claimed."""
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
-        super().__init__("lost-messages", SESSION | CUSTOM_PLANS)
+        super().__init__("lost-messages", KEY_LOOKUPS | CUSTOM_PLANS)
         self._loops, self._settings = loops, settings
         self._age = settings.run_lease / 2
         self.interval = max(1.0, settings.run_lease / 6)

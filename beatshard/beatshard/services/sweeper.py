@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from beatshard.firing.shard_loop import ShardLoop
-from beatshard.services.periodic_service import SESSION, PeriodicService
+from beatshard.services.periodic_service import KEY_LOOKUPS, PeriodicService
 from tocsin.config.settings import Settings
 from tocsin.store.attempts import reaping
 from tocsin.store.run_sql import stuck
@@ -19,7 +19,7 @@ class Sweeper(PeriodicService):
     interval = 30.0
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
-        super().__init__("sweeper", SESSION | CUSTOM_PLANS)
+        super().__init__("sweeper", KEY_LOOKUPS | CUSTOM_PLANS)
         self._loops, self._settings = loops, settings
         self._positions: dict[str, lost_requests.Position] = {}  # by shard
 

@@ -28,6 +28,7 @@ OVERDUE_SECONDS = 10.0  # after which a trigger that was not fired counts as ove
 REMEMBERED = timedelta(minutes=10)  # how long a lost worker is reported
 SESSION = {
     "enable_seqscan": "off",
+    "enable_bitmapscan": "off",  # without statistics, the planner would read a whole day through runs_recent
     "max_parallel_workers_per_gather": "0",
     "statement_timeout": "30s",
     "lock_timeout": "3s",

@@ -29,7 +29,8 @@ SELECT j.namespace, sum(d.runs)::int8 FROM (
     SELECT partition_id, job_id, count(*) AS runs FROM (
         SELECT partition_id, job_id FROM dead_runs WHERE partition_id = ANY(%(partitions)s) LIMIT %(limit)s) d
     GROUP BY 1, 2
-) d JOIN jobs j USING (partition_id, job_id) WHERE j.deleted_at IS NULL GROUP BY 1
+) d, LATERAL (SELECT * FROM jobs WHERE partition_id = d.partition_id AND job_id = d.job_id OFFSET 0) j
+WHERE j.deleted_at IS NULL GROUP BY 1
 """
 
 

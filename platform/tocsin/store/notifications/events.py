@@ -59,7 +59,7 @@ _KEYS = f"""
     SELECT partition_id, job_id, scheduled_at, created_at AS since, source = 'failure' AS is_failure FROM ({_BATCH}) k
     WHERE source = 'skip' OR source = 'failure' AND EXISTS (
         SELECT FROM dead_runs r
-        WHERE {_SAME_JOB} AND r.scheduled_at = k.scheduled_at AND r.failed_at = k.created_at)"""
+        WHERE {_SAME_JOB} AND r.scheduled_at = k.scheduled_at AND (r.failed_at = k.created_at) IS TRUE)"""
 _ENDED_RUNS = f"""FROM ({_KEYS}) k CROSS JOIN LATERAL (
         SELECT * FROM runs r WHERE {_SAME_JOB} AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at) LIMIT 1
     ) r WHERE ON_DAYS(k.scheduled_at)"""

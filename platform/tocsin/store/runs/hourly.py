@@ -66,8 +66,9 @@ def _matching(
         of_job = in_span.where(recent.same_key(runs, job_keys)).limit(MAX_RUNS + 1).lateral()
         return select(of_job).select_from(job_keys.join(of_job, true()))
     # Materialized, because the limit would make the planner prefer a scan of the table.
-    all_teams = in_span.add_columns(runs.c.job_id).cte().prefix_with("MATERIALIZED")
-    limit = MAX_RUNS // 10  # each run costs a probe of jobs_team
+    all_teams = in_span.add_columns(runs.c.partition_id, runs.c.job_id).cte().prefix_with("MATERIALIZED")
+    limit = MAX_RUNS // 10  # each run costs a probe of jobs_pkey
     if conn.scalar(select(func.count()).select_from(select(all_teams).limit(limit).subquery())) == limit:
         return None
-    return select(all_teams).join(jobs, jobs.c.job_id == all_teams.c.job_id).where(*job_criteria)
+    job = select(jobs.c.job_id).where(recent.job_of(all_teams, job_criteria)).limit(1).lateral()
+    return select(all_teams).join(job, true())

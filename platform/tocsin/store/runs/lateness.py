@@ -159,7 +159,7 @@ def _waits(
     # A run that ended before it was queued may have been paused, or have waited for an upstream job.
     has_ended_in_queue = run.c.finished_at.is_not(None) & run.c.fired_at.is_not(None)
     end = func.least(now if is_waiting else func.coalesce(run.c.started_at, run.c.finished_at), now)
-    job = select(jobs.c.created_at).where(recent.same_key(jobs, run), *job_criteria).limit(1).lateral()
+    job = select(jobs.c.created_at).where(recent.job_of(run, job_criteria)).limit(1).lateral()
     due = func.greatest(literal_column(DUE_AT), job.c.created_at)  # a new job may have times in the past
     late_runs = (
         select(

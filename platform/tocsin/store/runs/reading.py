@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from psycopg import AsyncConnection
-from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, exists, func, or_, select, text
+from sqlalchemy import Connection, Row, SmallInteger, Table, and_, cast, exists, func, or_, select, text, true
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import UUID as UUIDColumn
 
@@ -368,13 +368,15 @@ def assembled(conn: Connection, rows: Sequence[Row[Any]]) -> list[Run]:
 
 def _past_attempts(conn: Connection, rows: Sequence[Row[Any]]) -> Iterable[Row[Any]]:
     keys = _key_table(rows)
-    return conn.execute(
+    of_run = (
         select(*(column for column in attempts.c if column.name != "traceback"))
-        .select_from(attempts)
-        .join(keys, _same(attempts, keys))
-        .where(Days.of(row.scheduled_at for row in rows).clause(attempts.c.scheduled_at))
-        .order_by(attempts.c.attempt)
+        .where(
+            _same(attempts, keys), Days.of(row.scheduled_at for row in rows).clause(attempts.c.scheduled_at)
+        )
+        .order_by(attempts.c.attempt)  # also keeps the planner from comparing each key with a whole day
+        .lateral()
     )
+    return conn.execute(select(of_run).select_from(keys.join(of_run, true())).order_by(of_run.c.attempt))
 
 
 def _delay(row: Row[Any]) -> timedelta:

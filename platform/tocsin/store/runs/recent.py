@@ -144,8 +144,7 @@ def _by_time(
         parts = [select(runs).where(text(index), *run_criteria, *before) for index in indexes]
         merged = union_all(*(part.order_by(*_latest_first(runs)).limit(size) for part in parts)).subquery()
         candidates = select(merged).order_by(*_latest_first(merged)).limit(size).subquery()
-        # Without the partition, the index jobs_team alone shows whether a job belongs to the team.
-        joined = candidates.outerjoin(jobs, and_(jobs.c.job_id == candidates.c.job_id, *job_criteria))
+        joined = candidates.outerjoin(jobs, job_of(candidates, job_criteria))
         statement = select(*columns(candidates), jobs.c.job_id.is_not(None).label("matches"))
         chunk = conn.execute(statement.select_from(joined).order_by(*_latest_first(candidates))).all()
         matches += [row for row in chunk if row.matches]
@@ -153,6 +152,15 @@ def _by_time(
             break
         before, size = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)], min(4 * size, MAX_CHUNK)
     return matches[:limit]
+
+
+def job_of(run: Any, job_criteria: Sequence[Any]) -> Any:
+    """Return the condition that joins a run with its job, if that job matches. Index: jobs_pkey.
+
+    IS TRUE keeps the criteria from the indexes. The planner expects one job for a team that has no statistics yet,
+    and would read all jobs of that team for each run.
+    """
+    return and_(same_key(jobs, run), and_(*job_criteria).is_(True))
 
 
 def _is_before(at: datetime, job_id: UUID) -> Any:

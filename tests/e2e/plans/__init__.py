@@ -1,0 +1,1 @@
+"""Query plans of all statements, on a large database."""
