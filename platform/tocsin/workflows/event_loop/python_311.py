@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from asyncio import events
-from collections.abc import Awaitable
 from functools import partial
 from typing import Any
 
@@ -19,7 +18,7 @@ def _applies() -> bool:
     return getattr(events._get_running_loop(), "first_python", "") == "3.11"
 
 
-async def wait_for(fut: Awaitable[Any], timeout: float | None) -> Any:
+async def wait_for(fut: Any, timeout: float | None) -> Any:
     """Return the result of an awaitable, as asyncio does. Raises TimeoutError."""
     if timeout is None or timeout <= 0 or not _applies():
         return await _wait_for(fut, timeout)
