@@ -130,9 +130,9 @@ def parse_pools(names: Iterable[str]) -> list[str]:
     pools = list(dict.fromkeys(name for text in names if (name := text.strip())))
     wrong = [name for name in pools if not re.fullmatch(POOL_PATTERN, name)]
     if wrong or not pools:
-        detail = f"{wrong[0][:40]!r} is not a valid pool name" if wrong else "no pool is set"
+        detail = f"{wrong[0]!r} is not a valid pool name" if wrong else "no pool is set"
         raise ValueError(
-            f"{detail}; use lower-case letters, digits and -, a letter first, at most 32 characters"
+            f"TOCSIN_POOLS: {detail}; use lower-case letters, digits and -, a letter first, at most 32 characters"
         )
     return pools
 

@@ -405,7 +405,8 @@ class Settings(
     )
     pools: str = Field(
         DEFAULT_POOL,
-        description="Pools that a worker serves, separated by commas; jobs select one with `pool`.",
+        description="Pools that a worker serves, separated by commas; jobs select one with `pool`. "
+        "A name has up to 32 lower-case letters, digits and hyphens.",
     )
     teams: str = Field(
         "",

@@ -389,7 +389,10 @@ def _without_record(facts: Facts) -> Explanation:
         answer = f"Unknown: the history begins at {facts.text(facts.oldest)}."
         return Explanation(code="beyond_history", answer=answer)
     if schedule is None:
-        fix = f"Set a schedule, or start a run: `tocsin job run {facts.name}`."
+        fix = (
+            f"Set a schedule, or start a run: `tocsin job run {facts.name}`. "
+            "If a run is waiting, `tocsin run why RUN` shows the cause."
+        )
         if facts.is_workflow:
             fix = f"See the state of its workflow with `tocsin workflow get {facts.name}`, or set a schedule."
         return Explanation(code="no_schedule", answer=f"{facts.name} has no schedule.", fix=fix)

@@ -88,7 +88,7 @@ class RunOut(Out):
 
     run_id: str
     job_id: str
-    job_name: str
+    job_name: str = Field(description="Name of the job. For a workflow that a client has started, its ID.")
     nominal_time: datetime = Field(description="Scheduled time, without jitter.")
     status: RunStatus
     origin: RunOrigin

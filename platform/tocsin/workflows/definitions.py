@@ -88,14 +88,12 @@ class Caller(Protocol):
 caller: ContextVar[Caller] = ContextVar("tocsin_workflow")
 
 
-def calling_workflow(name: str) -> Caller:
+def calling_workflow(name: str, fix: str = "call it in a function with @workflow") -> Caller:
     """Return the workflow whose code runs. Raises OutsideError outside of workflows."""
     try:
         return caller.get()
     except LookupError:
-        raise OutsideError(
-            f"{name} is only available in workflows: call it in a function with @workflow"
-        ) from None
+        raise OutsideError(f"{name} is only available in workflows: {fix}") from None
 
 
 def checked(encode: Callable[..., R], *args: Any) -> R:
@@ -117,7 +115,10 @@ class Activity(Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Request its execution. Raises OutsideError outside of a workflow, TypeError for invalid arguments."""
         _refuse_replaced(activities, self)
-        current_workflow = calling_workflow(f"activity {self.name}")
+        current_workflow = calling_workflow(
+            f"activity {self.name}",
+            "call it in a function with @workflow, or call its `.function(…)` to run it as a plain function",
+        )
         if not self.options.record_args:
             current_workflow.may_decide()
             return when_awaited(lambda: current_workflow.unrecorded_activity(self, args, kwargs))

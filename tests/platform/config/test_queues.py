@@ -39,6 +39,7 @@ def test_brokers_are_a_list() -> None:
         ("broker_url", "localhost", "amqp://host"),
         ("broker_url", "amqp://a;redis://b", "one kind"),
         ("pools", "9lives", "'9lives' is not a valid pool name"),
+        ("pools", "long-" * 10, f"'{'long-' * 10}' is not a valid pool name"),
         ("pools", ",", "no pool is set"),
     ],
 )
@@ -46,3 +47,4 @@ def test_invalid_settings_include_a_fix(name: str, value: str, what: str) -> Non
     with pytest.raises(InvalidError) as caught:
         load(**{name: value})
     assert what in caught.value.problems[0].detail
+    assert caught.value.problems[0].pointer == f"TOCSIN_{name.upper()}"

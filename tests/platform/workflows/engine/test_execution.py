@@ -156,7 +156,7 @@ def test_history_does_not_fit_other_code() -> None:
 
 
 def test_outside_of_a_workflow_there_are_no_activities() -> None:
-    with pytest.raises(OutsideError, match=r"activity .*double is only available in workflows"):
+    with pytest.raises(OutsideError, match=r"activity .*double is only available in workflows.*`\.function"):
         double(2)
 
 
