@@ -428,8 +428,8 @@ def test_backlog_held_by_a_real_quota_adds_no_workers(
 @pytest.mark.parametrize(
     ("options", "workflows", "workers"),
     [
-        ("settings.TOCSIN_WORKFLOWS=shop", 160, 2),
-        ("pools.default.settings.TOCSIN_WORKFLOWS=shop", 161, 3),
+        ("settings.TOCSIN_WORKFLOWS=shop", 224, 2),
+        ("pools.default.settings.TOCSIN_WORKFLOWS=shop", 225, 3),
         ("settings.TOCSIN_WORKFLOW_SLOTS=10", 24, 3),
         ("settings.TOCSIN_WORKFLOW_SLOTS=10,pools.default.settings.TOCSIN_WORKFLOW_SLOTS=30", 24, 1),
     ],

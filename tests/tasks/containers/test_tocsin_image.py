@@ -85,7 +85,9 @@ def team_image(engine: DockerEngine, image: str, authority: Authority, tmp_path:
     with zipfile.ZipFile(context / "prices-1-py3-none-any.whl", "w") as wheel:
         wheel.writestr("prices.py", "CENTS = {'tea': 250}")
         wheel.writestr("prices-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: prices\nVersion: 1\n")
-        wheel.writestr("prices-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr(
+            "prices-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+        )
         wheel.writestr("prices-1.dist-info/RECORD", "")
     (context / "requirements.txt").write_text("--no-index\n--find-links /index\nprices\n")
     _, code, trust = blocks(ROOT / "docs/operation/image.md", "dockerfile")
