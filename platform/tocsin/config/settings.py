@@ -534,9 +534,7 @@ class Settings(
         description="Concurrent runs of one worker process. "
         f"Unless you set this variable, one host gets at most {SLOTS_PER_TARGET} of them.",
     )
-    claim_batch: int = Field(
-        200, ge=1, le=5000, description="Maximum runs claimed or finished in one statement."
-    )
+    claim_batch: int = Field(200, ge=1, le=5000, description="Maximum runs claimed in one statement.")
     drain_timeout: float = Field(
         25.0, ge=0, description="Time that runs have to finish when their worker stops."
     )

@@ -7,6 +7,9 @@ internal failure without its texts and output, so that a target's response can n
 While many messages wait for their claims, successes that no other work waits for are deferred, for at most
 DEFER_SECONDS, so that a burst spends its CPU on starts.
 
+Under overload, a statement often waits for a node that fires the same jobs. The next statement then takes several
+batches, and small results beyond the first batch give up their slots, so that the wait does not stop new calls.
+
 The result of a partition that has moved is stored in its new shard (`run_store`).
 
 Limit: one statement stores at most FINISH_BYTES of output and events, in addition to those of its last result.
@@ -27,7 +30,7 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Reason
 from tocsin.runtime import crash_points
-from tocsin.store.attempts.records import Ending
+from tocsin.store.attempts.records import Ending, Result
 from tocsin.store.attempts.results import INLINE_OUTPUT
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
@@ -40,6 +43,7 @@ from tocsin_tasks.execution.throttle import Throttle
 
 logger = logging.getLogger(__name__)
 FINISH_BYTES = 4_194_304
+MAX_BATCHES = 10  # in one statement
 FINISH_SECONDS = 0.02  # minimum time between the starts of two statements
 DEFER_SECONDS = 2.0
 TAIL_SECONDS = 0.3  # after a backlog, its last calls still wait for connections
@@ -70,8 +74,9 @@ class Finisher:
                 asyncio.get_running_loop().call_later(_BACKLOG_CHECK_SECONDS, self._end_deferrals)
             self._deferred.append(attempt)
         else:
-            if attempt.result.workflow_task is not None:
-                # Storing a workflow task takes longer than executing it, so held slots would keep batches small.
+            is_behind = len(self._ended) >= self._batch
+            # Storing a workflow task takes longer than executing it, so held slots would keep batches small.
+            if attempt.result.workflow_task is not None or (is_behind and _is_small(attempt.result)):
                 self._attempts.lend(attempt)
             self._ended.append(attempt)
             self._added.set()
@@ -125,7 +130,7 @@ class Finisher:
         waiting: list[Attempt] = []
         size = 0
         now = clock.monotonic()
-        while self._ended and len(batch) < self._batch and size < FINISH_BYTES:
+        while self._ended and len(batch) < MAX_BATCHES * self._batch and size < FINISH_BYTES:
             attempt = self._ended.popleft()
             if now > attempt.lease_end + STATEMENT_SECONDS:
                 logger.warning("result_discarded run_id=%s: it could not be stored in time", attempt.key)
@@ -193,6 +198,10 @@ class Finisher:
         self._attempts.remove(attempt)
 
 
+def _is_small(result: Result) -> bool:
+    return result.output is None or len(result.output.content) <= INLINE_OUTPUT
+
+
 def _can_be_deferred(attempt: Attempt) -> bool:
     """Return whether the result is a small success for which no caller, workflow or other run waits."""
     claimed, result = attempt.claimed, attempt.result
@@ -201,7 +210,7 @@ def _can_be_deferred(attempt: Attempt) -> bool:
     return (
         result is not None
         and result.ending is Ending.SUCCEEDED
-        and (result.output is None or len(result.output.content) <= INLINE_OUTPUT)
+        and _is_small(result)
         and not (claimed.lease.on_request or claimed.lease.of or claimed.lease.is_workflow)
         and (is_stored_in_time or not claimed.blocks_others)
     )

@@ -126,6 +126,24 @@ async def test_limited_number_of_workflow_tasks_wait_to_be_stored_without_slots(
 
 
 @on_a_loop
+async def test_calls_continue_while_results_wait_and_one_statement_catches_up() -> None:
+    scene, stored_counts = Scene(slots=10, claim_batch=4), []
+    runs = scene.queue(4 * finisher.MAX_BATCHES, next_run_in=1.0)
+    claiming = asyncio.create_task(scene.path.claimer.claim_forever())
+    attempts = scene.group.attempts
+    await scene.until(lambda: sum(attempt.result is not None for attempt in attempts.all()) == len(runs))
+    assert attempts.admission.free == 10 - 4
+
+    # The database asks about each result before it stores any of the statement.
+    scene.database.refuses = lambda _: stored_counts.append(sum(bool(run.results) for run in runs))
+    finishing = asyncio.create_task(scene.path.finisher.finish_forever())
+    await scene.ended(*runs)
+    assert (stored_counts, attempts.admission.free) == ([0] * len(runs), 10)
+    claiming.cancel()
+    finishing.cancel()
+
+
+@on_a_loop
 async def test_next_batch_is_claimed_while_the_previous_one_starts() -> None:
     size = 10 * STARTS_PER_ITERATION
     scene, claimed_at_start = Scene(slots=4 * size, claim_batch=size), {}  # one target gets only a part
