@@ -470,6 +470,7 @@ def test_default_is_the_last_time_that_was_due(api: Api) -> None:
     assert asked()[1] == "paused"
     new = world.job(schedule="@yearly")
     assert api.http.get(f"/jobs/{new}/why").json()["code"] == "not_due_yet"
+    assert "`tocsin run why RUN`" in api.http.get(f"/jobs/{world.job()}/why").json()["fix"]
     problem(api.http.get(f"/jobs/{job}/why?at=0001-01-01T00:00:00Z"), 422, "validation", "?at")
     problem(api.http.get(f"/jobs/{job}/why?at=soon"), 422, "validation", "?at")
 

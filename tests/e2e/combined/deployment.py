@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -60,9 +60,16 @@ class Loop:
     halted: bool = False
     owns_first: bool = True
     owned: int = 1
+    unclaimed: Sequence[RunKey] = ()
 
     def owns(self, partition: int) -> bool:
         return partition in self.epochs
+
+    def republish(self, keys: Sequence[RunKey], **_: Any) -> None:
+        self.unclaimed = keys
+
+    def wake(self) -> None:
+        """Do nothing, because the deployment fires in each of its turns."""
 
 
 class Deployment:
@@ -88,7 +95,7 @@ class Deployment:
         self.upkeep = Retention(loops, self.settings)
         self.notifier = Notifier(loops, self.settings)
         for service in (*self.starters, self.levels, self.upkeep, self.notifier):
-            service._log_wait = service._log_failure = _fail
+            raise_failures(service)
 
     def reset(self) -> None:
         """Remove all data and set the clock back."""
@@ -285,8 +292,13 @@ class Deployment:
         return [inputs_of(claim) for claim in self.calls if claim.job_name == name]
 
 
-def _fail(item: str, error: object) -> None:
-    raise AssertionError(f"{item}: {error}")
+def raise_failures(service: Any) -> None:
+    """Make a service raise the failures that it would only log."""
+
+    def fail(item: str, error: object) -> None:
+        raise AssertionError(f"{item}: {error}")
+
+    service._log_wait = service._log_failure = fail
 
 
 def inputs_of(claim: Claimed) -> dict[str, datetime | None]:

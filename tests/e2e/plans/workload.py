@@ -8,10 +8,11 @@ from beatshard.firing import shard_loop
 from beatshard.services.cluster_state import StateReader
 from beatshard.services.links import LinkRelay
 from beatshard.services.sweeper import Sweeper
-from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, WORKFLOW, Deployment
+from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, WORKFLOW, Deployment, raise_failures
 from tocsin.ids import PARTITIONS
 from tocsin.store.attempts import reaping
 from tocsin.store.shards import connect
+from tocsin.store.shards.day_ranges import groups
 from tocsin.store.triggers import firing, partitions
 from tocsin_api.operations import OPERATIONS
 
@@ -107,7 +108,10 @@ class Workload(Deployment):
         reaping.reap(self._firing, self.loop.epochs)
         for kind in (StateReader, LinkRelay, Sweeper):
             with closing(kind([self.loop], self.settings)) as service:
+                raise_failures(service)
                 service.run_round()
+        for keys in groups(self.loop.unclaimed, lambda key: key):
+            reaping.republish(self._firing, self.loop.epochs, keys, older_than=self.settings.republish_after)
 
     def read_everything(self):
         """Call each reading operation of the API; those of one job, for each feature."""
