@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from time import monotonic
 from typing import Any, Self
@@ -43,6 +43,11 @@ _NODE_STATE = {
     "takeovers",
 }
 _TEST_DATA = sorted(metadata.tables.keys() - _NODE_STATE)
+_REPORTED_CHARACTERS = 4000  # of each process
+_REPORTED_RUNS = """
+SELECT left(jsonb_strip_nulls(to_jsonb(runs))::text, 2000) FROM runs
+ORDER BY finished_at DESC NULLS FIRST, created_at LIMIT 10
+"""
 _GATHER_SECONDS = 0.05  # writes come in bursts, and one check per burst is enough
 
 # Short intervals, so that a test need not wait for the long ones of production.
@@ -192,14 +197,7 @@ class Platform:
         def live_runs() -> list[dict[str, Any]]:
             return [run for job in jobs for run in self.runs(job) if run["status"] not in FINAL]
 
-        try:
-            self.wait(lambda: not live_runs())
-        except AssertionError as error:
-            runs = live_runs()
-            error.add_note(f"{len(runs)} runs have not ended, such as {runs[:3]}")
-            for process in self.leases.processes:
-                error.add_note(f"process {process.pid}:\n{process.text()[-3000:]}")
-            raise
+        self.wait(lambda: not live_runs())
         return [run for job in jobs for run in self.runs(job)]
 
     def wait_for_end(self, run_id: str) -> dict[str, Any]:
@@ -211,6 +209,24 @@ class Platform:
         row = self.database.execute("SELECT clock_timestamp()").fetchone()
         assert row is not None
         return row[0]
+
+    def evidence(self) -> Iterator[tuple[str, str]]:
+        """Yield titles and texts for the report of a failure: each process's last output, and the first shard's runs."""
+        for process in self.leases.processes:
+            yield f"{process.name}, pid {process.pid}", process.text()[-_REPORTED_CHARACTERS:]
+        with suppress(psycopg.Error), connect(self._watched) as conn:  # the test may have stopped the server
+            yield "runs", "\n".join(text for (text,) in conn.execute(_REPORTED_RUNS))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the state of a failed test's platforms to its report, because a rare failure may not occur again."""
+    report = yield
+    if report.failed and report.when == "call":
+        values = [getattr(value, "platform", value) for value in getattr(item, "funcargs", {}).values()]
+        for running in {value for value in values if isinstance(value, Platform)}:
+            report.sections += running.evidence()
+    return report
 
 
 @pytest.fixture
