@@ -198,8 +198,8 @@ class _Container:
         files = {name: fill_secrets(text, values) for name, text in self._task.secret_files.items()}
 
         def work(client: APIClient) -> PlacedContainer:
-            has_result = self._attempt.claimed.lease.of is not None
-            options = spec.host_config(self._task, image.volumes, self._engine.cpus, has_result=has_result)
+            limit = self._output_limit if self._attempt.claimed.lease.of else 0
+            options = spec.host_config(self._task, image.volumes, self._engine.cpus, result_limit=limit)
             host = client.create_host_config(**options)
             config = spec.container_config(self._attempt.claimed, self._task, image.id, host, values)
             return placement.place(

@@ -28,6 +28,7 @@ IMAGE_VOLUME = 64 * MEBI  # size of the tmpfs that replaces each volume declared
 SHM = 16 * MEBI
 LOG_FILES = 2
 LOG_FILE_BYTES = 8 * MEBI
+LOG_BYTES_PER_RESULT_BYTE = 4  # the engine adds about 30 bytes to each line
 
 
 def name_of(key: RunKey) -> str:
@@ -63,17 +64,18 @@ def environment_of(claimed: Claimed, task: DockerTask, secrets: Mapping[str, str
 
 
 def host_config(
-    task: DockerTask, image_volumes: Mapping[str, Any], cpus: float, *, has_result: bool = False
+    task: DockerTask, image_volumes: Mapping[str, Any], cpus: float, *, result_limit: int = 0
 ) -> dict[str, Any]:
     """Return the arguments of the SDK's `create_host_config`; `cpus` as in `Engine`.
 
     The engine refuses a CPU limit that it cannot apply, but ignores other such limits.
 
-    `has_result`: a workflow receives the output. The log driver `json-file`, which log collectors read, would destroy
-    a character that straddles a multiple of 16 KiB in its line.
+    `result_limit` is set if a workflow receives the output, which the engine must then keep whole. The log driver
+    `json-file`, which log collectors read, would destroy a character that straddles a multiple of 16 KiB in its line.
     """
     replaced_paths = {*task.tmpfs, *(volume.path for volume in task.volumes)}
     sizes = {**{path: IMAGE_VOLUME for path in image_volumes if path not in replaced_paths}, **task.tmpfs}
+    log_file_bytes = max(LOG_FILE_BYTES, LOG_BYTES_PER_RESULT_BYTE * result_limit)
     return {
         "privileged": False,
         "cap_drop": ["ALL"],
@@ -97,8 +99,8 @@ def host_config(
         "pids_limit": task.pids,
         "init": True,  # forwards signals to the program and reaps orphans
         "log_config": LogConfig(
-            type="local" if has_result else "json-file",
-            config={"max-size": str(LOG_FILE_BYTES), "max-file": str(LOG_FILES), "compress": "false"},
+            type="local" if result_limit else "json-file",
+            config={"max-size": str(log_file_bytes), "max-file": str(LOG_FILES), "compress": "false"},
         ),
         "restart_policy": {"Name": "no"},
     }
