@@ -61,6 +61,7 @@ class TocsinApp(OwnBrokerApp):
     """Celery app that passes its messages to an executor."""
 
     control_cls = "tocsin_tasks.messages.remote_control:RemoteControl"
+    events_cls = "tocsin_tasks.messages.event_connection:WorkerEvents"
     settings: Settings
     tiers: Sequence[Tier]
     acks: Acknowledgements

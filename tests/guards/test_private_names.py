@@ -95,6 +95,7 @@ OVERRIDDEN = {
     "celery.Celery": "_connection",
     "celery.Consumer": "connect on_connection_error_after_connected on_connection_error_before_connected"
     " ensure_connected on_decode_error on_unknown_message on_unknown_task register_with_event_loop",
+    "celery.EventDispatcher": "send",
     "celery.WorkController": "_send_worker_shutdown _shutdown",
     "django_celery_beat.ModelEntry": "_default_now",
     "kazoo.SequentialThreadingHandler": "create_connection",

@@ -18,7 +18,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from amqp import Connection as AmqpConnection
 from amqp import ConsumerCancelled
 from amqp.exceptions import ChannelError
 from celery import bootsteps
@@ -27,7 +26,7 @@ from celery.worker import state
 from celery.worker.consumer import Consumer
 
 from tocsin.config.queues import TASK_PREFIX, is_amqp
-from tocsin_tasks.messages import frames, redis_batches, strategy
+from tocsin_tasks.messages import event_connection, frames, redis_batches, strategy
 from tocsin_tasks.messages.channels import ChannelConsumers
 from tocsin_tasks.messages.strategy import record_dead_message
 
@@ -141,9 +140,10 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
             consumer = self.task_consumer
             consumer.on_message = redis_batches.with_backlog(consumer.on_message, consumer.accept)
         if self.event_dispatcher is not None:
-            pause_while_blocked(self.event_dispatcher)
+            event_connection.pause_while_blocked(self.event_dispatcher)
         hub.on_tick.add(self.raise_if_stopped)
         hub.call_repeatedly(CHECK_SECONDS, self.check_consumers)
+        hub.call_repeatedly(CHECK_SECONDS, lambda: event_connection.raise_if_lost(self.event_dispatcher))
         hub.call_repeatedly(EVENT_SECONDS, self.send_events)
 
     def send_events(self) -> None:
@@ -206,23 +206,3 @@ class ExecutorStep(bootsteps.StartStopStep):  # type: ignore[misc]
         with suppress(*connection.connection_errors, *connection.channel_errors, TimeoutError):
             connection.heartbeat_check()
             connection.drain_events(timeout=0.001)
-
-
-def pause_while_blocked(dispatcher: Any) -> None:
-    """Disable Celery's dispatcher during memory and disk alarms of RabbitMQ.
-
-    During an alarm the broker does not read from connections that publish. With enough unread events the kernel would
-    close the connection, and Celery would then restart the worker's consumer.
-    """
-    connection = getattr(dispatcher.connection, "connection", None)
-    if not dispatcher.enabled or not isinstance(connection, AmqpConnection):
-        return
-
-    def pause(_: str) -> None:
-        logger.warning("task_events_paused: the broker has a memory or disk alarm")
-        dispatcher.enabled = False
-
-    def resume() -> None:
-        dispatcher.enabled = True
-
-    connection.on_blocked, connection.on_unblocked = pause, resume

@@ -16,7 +16,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.task_events import WAITING, TaskEvents
-from tocsin_tasks.messages.consumer import pause_while_blocked
+from tocsin_tasks.messages.event_connection import pause_while_blocked
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 
