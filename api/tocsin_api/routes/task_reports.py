@@ -19,7 +19,7 @@ from tocsin.security.callback_token import read_callback_token
 from tocsin.store.attempts import task_reports
 from tocsin.store.attempts.task_reports import TaskReport
 from tocsin_api.http.request import Call, Operation
-from tocsin_api.http.responses import ApiResponse, as_json, serialize
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 from tocsin_api.routes.callbacks import MAX_DELAY, MESSAGE_CHARS, TOKEN_HEADER, CompletionBody, report_of
 
 MAX_REPORTS = 1000
@@ -106,8 +106,10 @@ def _read(call: Call, body: TaskReportBody) -> TaskReport | None:
 
 
 def note_probe(call: Call) -> ApiResponse:
-    """POST /runs/{runId}/probe"""
-    key, token = call.run, call.headers.get(TOKEN_HEADER, "")
+    """POST /runs/{runId}/probe. An outdated token is accepted, because most probes arrive after their task."""
+    key, token = call.run, call.headers.get(TOKEN_HEADER)
+    if not token:
+        raise ApiError("bad_token", f"the header {TOKEN_HEADER} is missing")
     call.transaction(key.partition, lambda conn: task_reports.note_probe(conn, key, token))
     return ApiResponse(status=204)
 
@@ -121,6 +123,6 @@ OPERATIONS = (
     Operation(
         "reportProbe", "POST", "/runs/{run_id}/probe", note_probe,
         "Report that the probe for a Celery task has passed its queue", tag="runs", status=204,
-        request=CompletionBody, problems=("not_found",), token=True,
+        request=CompletionBody, problems=("bad_token", "not_found"), token=True,
     ),
 )  # fmt: skip

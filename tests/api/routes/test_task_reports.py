@@ -110,3 +110,11 @@ def test_invalid_reports_do_not_stop_the_others_of_a_full_request(api: Api):
         "succeeded",
         "running",
     ]
+
+
+def test_probe_needs_a_token_and_an_outdated_one_changes_nothing(api: Api):
+    path, body = f"/v1/runs/{sent_task(api)['runId']}/probe", {"status": "failed"}
+    before = api.db.execute("SELECT * FROM runs").fetchall()
+    assert api.http.post(path, json=body).json()["code"] == "bad_token"
+    assert api.http.post(path, json=body, headers={"Tocsin-Callback-Token": "outdated/0"}).status_code == 204
+    assert api.db.execute("SELECT * FROM runs").fetchall() == before
