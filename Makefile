@@ -41,10 +41,10 @@ test-slow: services install ## The tests that CI adds: outages, upgrades, chaos,
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)
 
-test-long: services install ## The long forms, which the release gate runs; select with PYTEST_ARGS
+test-long: services install ## The tests that are too long for CI; select with PYTEST_ARGS
 	@$(BIN)/python -m pytest -m long --timeout=1800 $(PYTEST_ARGS)
 
-release-check: root services install ## The release gate: other versions and the long tests, on one commit; ARGS="--only matrix"
+release-check: root services install ## The release gate: other versions, upgrades and earlier failures, on one commit; ARGS="--only matrix"
 	@TEST_OMIT_NOTHING=1 $(BIN)/python ops/release/check.py $(ARGS)
 
 search: services install ## Run the random tests with new seeds for MINUTES (60), and then the mutants

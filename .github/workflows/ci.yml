@@ -1,4 +1,5 @@
-# Changes get `.ci/run` on the oldest Python and `make test` on the others. The release gate runs nightly and for tags, and the search nightly.
+# Changes get `.ci/run` on the oldest Python and `make test` on the others. The release gate runs nightly and for tags,
+# and all remaining tests nightly.
 name: CI
 
 on:
@@ -75,6 +76,27 @@ jobs:
         with:
           name: release-check-${{ matrix.steps }}
           path: build/release-check/*/*.log
+
+  further-tests:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - make test-long PYTEST_ARGS="-n 4 -m 'long and not (gate or search)'"
+          - .venv/bin/python ops/release/matrix.py oldest -m 'slow and not (gate or long)'
+          - .venv/bin/python ops/release/matrix.py newest -m 'slow and not (gate or long)'
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make services install
+      - run: ${{ matrix.command }}
 
   search:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

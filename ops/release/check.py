@@ -1,4 +1,4 @@
-"""The release gate: other versions, the upgrades and all other long tests, on one commit and with fixed seeds.
+"""The release gate: other versions, the upgrades and the tests that have once failed, on one commit.
 
     make release-check [ARGS="--only matrix"]
 
@@ -17,7 +17,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_MINUTES = 90
-_LONG = (sys.executable, "-m", "pytest", "-m", "long", "--verbose", "--durations=30", "--timeout=1800")
+_LONG = (
+    sys.executable,
+    "-m",
+    "pytest",
+    "-m",
+    "long and gate",
+    "--verbose",
+    "--durations=30",
+    "--timeout=1800",
+)
 STEPS = {
     "long-tests": (*_LONG, "-n", "4", "--no-loadscope-reorder", "--ignore=tests/ops/chaos"),
     "long-chaos": (*_LONG, "tests/ops/chaos"),  # alone, because these tests judge lateness

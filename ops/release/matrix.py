@@ -3,7 +3,8 @@
     python ops/release/matrix.py oldest|newest [ARGUMENTS OF PYTEST]
 
 Python and the servers come from conda-forge, through micromamba. The wheel is installed outside the checkout, and
-first used without the tools of the tests, which could hide a dependency that is not declared.
+first used without the tools of the tests, which could hide a dependency that is not declared. Of the slow tests,
+only those marked `gate` run, unless you pass `-m "not long"`.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
         "--dist",
         "loadfile",
         "-m",
-        "not long",
+        "not long and (gate or not slow)",
         *tests,
         *arguments,
         env=env,

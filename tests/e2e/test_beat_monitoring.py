@@ -17,6 +17,8 @@ from tests.support.processes import Process
 from tests.support.scrape import scrape
 from tocsin.embedded import EmbeddedBroker
 
+pytestmark = pytest.mark.gate
+
 # Sentry's integration replaces the same method when the app's handler of `beat_init` calls `sentry_sdk.init`.
 HANDLERS = """
 from celery import beat, signals

@@ -19,7 +19,7 @@ from tests.support.receiver import Receiver
 from tests.support.relay import Relay
 from tocsin.config.queues import DEAD
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 
 RUNS = 1_000

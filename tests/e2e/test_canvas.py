@@ -312,6 +312,7 @@ def test_job_is_not_sent_by_a_worker_with_another_app_or_of_another_team(shop, o
     assert ["'billing'" in record for record in shop.executions("job")] == [True]
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_live_canvas_of_release_0_3_ends_after_the_upgrade(shop):
     path = f"{previous.unpack('f47f598e')['PYTHONPATH']}:{APPS}"

@@ -228,6 +228,7 @@ def release_0_5():
     return {"PYTHONPATH": f"{previous.unpack('7b7bb463')['PYTHONPATH']}:{APPS}"}
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize("hook", ["new", "0.5.0"])
 def test_live_canvases_of_release_0_5_end_after_the_upgrade(shop, hook):
@@ -251,6 +252,7 @@ def test_live_canvases_of_release_0_5_end_after_the_upgrade(shop, hook):
     assert shop.counts("live", "members", "body") == [3, 100, 1]
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 def test_hook_reports_to_the_api_of_release_0_5(shop):
     old_api = shop.platform.api_with(**release_0_5())

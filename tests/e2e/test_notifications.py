@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 JOBS, FAILURES = 200, 10_000
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_many_failures_are_one_message_and_delay_no_run(platform: Platform, receiver: Receiver) -> None:
     with MailServer() as mail:

@@ -13,7 +13,7 @@ from tests.support.platform import Platform
 from tests.support.previous import RELEASES, unpack
 from tests.support.receiver import Receiver
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 
 # Each command with its exit code; the last lines of its output are compared below.

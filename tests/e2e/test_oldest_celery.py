@@ -19,7 +19,7 @@ from tests.support.platform import Platform
 from tests.support.processes import Process
 from tests.support.tools import install_packages
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.gate]
 
 _APP = """
     import os

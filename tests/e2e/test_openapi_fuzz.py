@@ -15,6 +15,7 @@ EXAMPLES = os.environ.get("FUZZ_EXAMPLES", "4")  # requests per operation; `make
 CONFIG = Path(__file__).with_name("schemathesis.toml")
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_api_keeps_to_its_schema(platform: Platform, tmp_path: Path) -> None:
     platform.node()

@@ -28,7 +28,7 @@ from tocsin.embedded import EmbeddedPostgres
 from tocsin.store.schema import days, live_runs, migrate
 from tocsin.store.shards import connect
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.gate]
 
 PAGE = ROOT / "docs/operation/postgres-upgrade.md"
 ROLE = "CREATE ROLE owner LOGIN PASSWORD 'x'; ALTER DATABASE tocsin OWNER TO owner"

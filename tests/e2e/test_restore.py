@@ -32,7 +32,7 @@ from tocsin.ids import RunKey
 from tocsin.store.schema.migrate import upgrade
 from tocsin.store.shards import connect
 
-pytestmark = pytest.mark.linux  # the scripts are for servers, and use GNU options
+pytestmark = [pytest.mark.linux, pytest.mark.gate]  # the scripts are for servers, and use GNU options
 _SCRIPTS = ROOT / "ops/backup"
 _SECOND = {"every": "1s"}
 

@@ -24,6 +24,8 @@ from tocsin.store.schema import days
 from tocsin.store.schema.revisions import head
 from tocsin.store.shards import connect
 
+pytestmark = pytest.mark.gate
+
 _CALLS = 30  # requests to the receiver in each phase: two seconds of load
 _EVERY = 0.2  # seconds between two manual runs
 

@@ -88,6 +88,7 @@ def test_memory_alarm(rabbitmq_node: RabbitNode, rabbitmq_vhost: str, database_u
     assert team.report("memory alarm") == []
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_restart_of_the_broker(tmp_path: Path, database_url: str) -> None:
     with RabbitNode(tmp_path / "rabbitmq") as node:

@@ -18,7 +18,7 @@ from tocsin.store.jobs import parse_ref
 from tocsin.store.runs import manual
 from tocsin.store.shards import connect, parse_shards, transactions
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.gate]
 
 
 @pytest.mark.slow

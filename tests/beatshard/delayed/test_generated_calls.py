@@ -87,6 +87,7 @@ def test_same_tasks_arrive_with_and_without_the_hook(
     )
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_wheel_on_the_oldest_python_and_celery(shop: Shop, other_broker: str, oldest_python: Path) -> None:
     compare(shop, other_broker, 0, oldest_python, {"PYTHONPATH": ""})

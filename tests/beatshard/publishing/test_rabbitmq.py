@@ -15,6 +15,8 @@ from tests.support.rabbitmq import RabbitNode
 from tocsin.config.queues import QUEUES
 from tocsin.model.status import Tier
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.fixture
 def publisher(rabbitmq_vhost: str) -> Iterator[RabbitPublisher]:

@@ -19,6 +19,8 @@ from tocsin_api.routes.health import check_shards
 from tocsin_cli.commands.db import upgrade_all
 from tocsin_cli.failures import Failure
 
+pytestmark = pytest.mark.gate
+
 
 def db(verb: str, url: str) -> tuple[int, str, str]:
     return tocsin("db", verb, TOCSIN_DATABASE_URL=url)

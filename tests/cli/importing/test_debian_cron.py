@@ -60,6 +60,7 @@ def take_outputs(directory: Path) -> list[str]:
     return outputs
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_lines_print_the_same_as_under_cron(run_import, database_url, private_broker, tmp_path):
     (tmp_path / "policy.yaml").write_text(POLICY)

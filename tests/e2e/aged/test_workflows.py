@@ -197,6 +197,7 @@ def test_ended_workflows_of_many_days(past: Past, api: Api) -> None:
     assert preview.json() == {"workflows": len(keys), "finished": {}}
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_runs_on_distant_days_are_compared(past: Past, api: Api) -> None:
     repaired = past.start("repaired", 300, "failed")

@@ -11,7 +11,7 @@ from chaos.evidence import explain
 from chaos.mutate import MUTANTS, attempt
 from chaos.trial import Options, run
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 SMALL = Shape(nodes=2, workers=2, databases=2, rabbits=1, zookeepers=1)
 FAULTS = {1: ["kill-beat", "pause-worker", "hanging-target"], 2: ["lost-commit", "kill-worker", "pause-beat"]}

@@ -11,6 +11,8 @@ from chaos import deployment
 from chaos.cluster import Cluster, Shape
 from chaos.workflows import LINKS, environment, run, wrong
 
+pytestmark = pytest.mark.gate
+
 SMALL = Shape(nodes=2, workers=2, databases=2, rabbits=1, zookeepers=1)
 TOKENS = [f"t{number}" for number in range(LINKS)]
 

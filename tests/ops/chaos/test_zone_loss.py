@@ -9,6 +9,8 @@ import pytest
 from chaos.cluster import Cluster
 from chaos.zone_loss import ZONES, lose_zone
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.mark.long
 def test_no_run_is_missed_or_repeated_when_a_zone_is_lost(tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ def _files(directory: Path) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.gate
 @pytest.mark.long
 def test_source_archive_and_git_url_install_the_same(tmp_path: Path) -> None:
     clone = tmp_path / "clone"

@@ -37,7 +37,7 @@ _SHELL = (
     "set -a; . /etc/tocsin.env; set +a; export PATH=/opt/tocsin/bin:$PATH HOME=/srv"
     " SSL_CERT_FILE=/etc/tocsin-tls/certificate.pem"
 )
-pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(1200), pytest.mark.gate]
 
 
 def _write_wheels(directory: Path) -> None:

@@ -22,7 +22,7 @@ from tests.support.processes import Process
 from tests.support.tinyproxy import forward_proxy
 from tocsin.embedded import EmbeddedBroker
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 
 @pytest.fixture(scope="module")

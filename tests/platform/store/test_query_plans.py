@@ -32,6 +32,8 @@ from tocsin.store.triggers.partitions import ALL_TIME
 from tocsin.store.triggers.sql import COUNT_LIVE
 from tocsin.store.workflows import sql as workflow_sql
 
+pytestmark = pytest.mark.gate
+
 DUE = 300
 NODE_SESSION = settings_sql(shard_loop._SESSION, local=False)
 

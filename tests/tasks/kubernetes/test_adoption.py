@@ -80,6 +80,7 @@ def test_job_that_was_removed_without_worker_is_not_created_again(team):
     assert team.end(run_id) == ("engine", "the Job was deleted while the run had no worker")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_pod_gone", [False, True])
 def test_deleted_pod_that_exits_with_0_fails_although_its_job_completes(team, is_pod_gone):
     worker = team.platform.worker()

@@ -10,7 +10,7 @@ from tests.support.kubernetes import poll
 from tests.tasks.kubernetes.team import UNTIL_RELEASED, template
 from tocsin_tasks.kubernetes.templates import SETTLE_SECONDS
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.gate]
 
 
 def cron_job(script, *, suspend, **job_spec):

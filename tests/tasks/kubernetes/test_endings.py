@@ -129,6 +129,7 @@ def test_sidecars_do_not_decide(team):
     assert team.objects(injected, "jobs") == team.objects(injected, "pods") == []
 
 
+@pytest.mark.gate
 def test_evicted_pod_is_retried_although_it_exits_with_0(team):
     job = {"retryPolicy": {"maxAttempts": 2, "initial": "1s"}}
     run_id = team.start(template(f"[ $TOCSIN_ATTEMPT = 2 ] && exit; {FOREVER}"), job)
@@ -155,6 +156,7 @@ def test_timeout_and_cancel_end_when_the_pod_is_gone(team):
     assert team.output(timed_out) == "started\n"
 
 
+@pytest.mark.gate
 def test_deadline_of_the_pod_and_deletion_of_the_job(team):
     limited = team.start(template(FOREVER, activeDeadlineSeconds=10))
     deleted = team.start(template(FOREVER))

@@ -20,6 +20,8 @@ from tests.support.table import Table, publisher
 from tocsin.config.queues import DEAD, consumed
 from tocsin.model.status import Tier
 
+pytestmark = pytest.mark.gate
+
 Start = Callable[..., Process]
 
 

@@ -198,6 +198,7 @@ def test_earlier_and_repaired_workflows_get_the_newest_release_that_fits(release
     ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "total", [pytest.param(250, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.long)]
 )

@@ -9,7 +9,7 @@ import pytest
 from tests.support.workflows import Shop
 from tests.tasks.workflows.results import result_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 
 OLD = {"TOCSIN_WORKFLOWS": "workflows.repairs"}

@@ -108,6 +108,7 @@ def test_agent_continues_after_its_worker_is_killed(incidents: Incidents) -> Non
     assert names == ["agent.request_model", "agent.search", "agent.request_model"]
 
 
+@pytest.mark.gate
 @pytest.mark.long
 @pytest.mark.parametrize("calls", [20, pytest.param(200, marks=pytest.mark.long)])
 def test_history_of_an_agent_grows_only_with_what_is_new(incidents: Incidents, calls: int) -> None:

@@ -28,6 +28,8 @@ from tocsin.store.runs.output import Output
 from tocsin.store.shards import async_connections, connect
 from tocsin.store.shards.async_connections import Connection
 
+pytestmark = pytest.mark.gate
+
 LEASE = timedelta(seconds=30)
 Call = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
 

@@ -32,7 +32,7 @@ from tocsin.store.triggers.firing import fire
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.gate]
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 LONG_OUTPUT = Output(content=b"x" * 5000, content_type="text/plain", size=5000, truncated=False)
 # Rows that only real workers and beats write, and a failure near the end of its two years.

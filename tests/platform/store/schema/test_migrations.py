@@ -21,6 +21,8 @@ from tocsin.store.schema import migrate
 from tocsin.store.shards import engine_for
 from tocsin.store.shards.transactions import driver
 
+pytestmark = pytest.mark.gate
+
 # Removals that are allowed because the previous release no longer needs them: "0012: jobs.old is gone".
 CONTRACTED = {
     "0069: function suspension_from_previous_release() is gone or returns something else",

@@ -19,6 +19,8 @@ from tests.support.simulated_workflows import Workflows, child, key_from
 from tocsin.store.attempts.records import Ending
 from tocsin.store.schema import migrate
 
+pytestmark = pytest.mark.gate
+
 NAMES, JOBS = ("order-1", "order-2", "order-3"), ("billing", "report")
 CHILDREN = ({}, {"id": "ship"}, {"awaited": False, "onParentEnd": "abandon"})
 

@@ -16,6 +16,8 @@ from workflows import previous_histories
 from workflows.handover import taken_over
 from workflows.previous_histories import WORKFLOWS
 
+pytestmark = pytest.mark.gate
+
 _, *OLDER, NEWEST = previous.RELEASES  # the first release has no workflows
 
 
