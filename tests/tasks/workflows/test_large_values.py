@@ -41,7 +41,8 @@ def test_value_passes_retries_children_and_a_repair_on_another_worker(incidents,
     worker.kill()
     incidents.ledger("relay").fix()
     incidents.worker(**BULKY)
-    assert is_same(incidents.outcome(incidents.post(f"/{run}/reset")["runId"]), rows)
+    assert "runId" in (repair := incidents.post(f"/{run}/reset")), repair
+    assert is_same(incidents.outcome(repair["runId"]), rows)
     assert incidents.count("own ? 'recordArgs' AND changed_task IS NULL AND length(own::text) < 2000") == 1
     for column, table in (("own", "runs"), ("definition", "jobs"), ("change", "audit_events")):
         assert incidents.count(f"length({column}::text) > 100000", table) == 0
