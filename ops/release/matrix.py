@@ -93,7 +93,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     ]
     _run(*compile_pins)
     print(*pins.read_text().split(), flush=True)
-    install = (UV, "pip", "install", "--quiet", "--compile-bytecode", "--python", venv)
+    install = (UV, "pip", "install", "--quiet", "--python", venv)
     _run(*install, "--constraint", pins, f"{wheel}[dev]")
     # The client of the smoke test has only the light wheel.
     client = directory / "client"
@@ -140,6 +140,7 @@ def main() -> None:
         sys.exit(f"usage: matrix.py {'|'.join(MATRIX)} [ARGUMENTS OF PYTEST]")
     if not shutil.which("micromamba"):
         sys.exit("micromamba is not on PATH; it installs other versions of Python, PostgreSQL and RabbitMQ")
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
     with tempfile.TemporaryDirectory(prefix="tocsin-matrix-") as directory:
         check(MATRIX[sys.argv[1]], Path(directory), sys.argv[2:])
 
