@@ -31,6 +31,7 @@ def is_same(received, sent):
     return json.dumps(received) == json.dumps(sent)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "size", [20_000, 1_500_000, pytest.param(MAX_VALUE_BYTES - 50_000, marks=pytest.mark.long)]
 )

@@ -1,8 +1,8 @@
 """Deadline for waits on a database that has fallen silent, as behind a frozen pooler whose kernel still acknowledges.
 
-A fixed timeout would also end a migration or a wait for a lock. So after SUSPECT_SECONDS a thread asks the server,
-on a new connection, whether it is working on the statement. If it is not, or does not respond, the socket is shut
-down, and the waiting code gets the error of a lost connection.
+A fixed timeout would also end a migration or a wait for a lock. So after SUSPECT_SECONDS without traffic, a thread
+asks the server on a new connection whether it is working on the statement. If it is not, or does not respond, the
+socket is shut down, and the waiting code gets the error of a lost connection.
 
 Weakness: behind a pooler the statement's session is unknown, so any long statement of tocsin counts as its work.
 """
@@ -20,14 +20,16 @@ from contextlib import suppress
 from enum import Enum
 from math import inf
 from time import monotonic, sleep  # not `tocsin.clock`: a simulated time must not end connections
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import psycopg
+from psycopg.abc import PQGen
 from psycopg.conninfo import make_conninfo
 
 from tocsin.telemetry import liveness
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 CHECK_SECONDS = 1.0
 SUSPECT_SECONDS = 8.0
 SIBLING_SECONDS = 2.0  # instead, for a connection that was open when another one to its server fell silent
@@ -70,6 +72,17 @@ class Watch:
     def begin(self) -> None:
         """Note that the connection waits for its server."""
         _watchdog.waits[self] = monotonic()
+
+    def follow(self, operation: PQGen[T]) -> PQGen[T]:
+        """Run an operation of psycopg, and begin a new wait whenever its socket is ready."""
+        try:
+            event = next(operation)
+            while True:
+                if ready := (yield event):
+                    self.begin()
+                event = operation.send(ready)
+        except StopIteration as end:
+            return cast("T", end.value)
 
     def end(self) -> None:
         """Note that the wait has ended."""
@@ -129,13 +142,13 @@ class WatchedConnection(psycopg.Connection[Any]):
 
     watch: Watch | None = None
 
-    def wait(self, *args: Any, **kwargs: Any) -> Any:
+    def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
         if (watch := self.watch) is None:
-            return super().wait(*args, **kwargs)
+            return super().wait(gen, *args, **kwargs)
         watch.thread = threading.current_thread()
         watch.begin()
         try:
-            return super().wait(*args, **kwargs)
+            return super().wait(watch.follow(gen), *args, **kwargs)
         except psycopg.OperationalError as error:
             if (explained := watch.explain(error)) is error:
                 raise
@@ -149,12 +162,12 @@ class WatchedAsyncConnection(psycopg.AsyncConnection[Any]):
 
     watch: Watch | None = None
 
-    async def wait(self, *args: Any, **kwargs: Any) -> Any:
+    async def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
         if (watch := self.watch) is None:
-            return await super().wait(*args, **kwargs)
+            return await super().wait(gen, *args, **kwargs)
         watch.begin()
         try:
-            return await super().wait(*args, **kwargs)
+            return await super().wait(watch.follow(gen), *args, **kwargs)
         except psycopg.OperationalError as error:
             if (explained := watch.explain(error)) is error:
                 raise

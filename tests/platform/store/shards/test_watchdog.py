@@ -66,3 +66,21 @@ def test_long_statement_is_not_cut_off(database_url: str, probes: queue.Queue) -
             confirmations += conn.info.backend_pid in probes.get(timeout=PATIENCE)
         holder.execute("SELECT pg_advisory_unlock(1)")
         assert statement.result(PATIENCE).fetchone() == (1,)
+
+
+@pytest.mark.slow
+def test_response_that_arrives_slowly_is_not_cut_off(relay: Relay, relayed_url: str, monkeypatch) -> None:
+    statement = "SELECT repeat('x', 1000000) FROM generate_series(1, 8)"  # takes over 6 s to arrive
+
+    def read() -> int:
+        with connect(relayed_url) as conn:
+            return len(conn.execute(statement).fetchall())
+
+    async def read_both() -> list[int]:
+        async with await async_connections.connect(relayed_url) as conn:
+            count, cursor = await asyncio.gather(asyncio.to_thread(read), conn.execute(statement))
+            return [count, len(await cursor.fetchall())]
+
+    monkeypatch.setattr(watchdog, "SUSPECT_SECONDS", 3)
+    relay.delay = 0.05
+    assert asyncio.run(read_both()) == [8, 8]
