@@ -38,7 +38,7 @@ LINES = [
     ("HOME=/var\nLOGNAME=other\nPATH=/bin:/sbin", "daemon", "pwd; echo ~ $LOGNAME $PATH"),
     ("SHELL=/bin/bash", "daemon", "echo $SHELL {a,b}\t'tab\there'"),
 ]
-# Cron sees only the test's file, and no settings of the host through PAM.
+# Cron sees only the test's file, and no settings of the host through PAM, and no signals that pytest ignores.
 START_CRON = """
 for directory in /var/spool /run; do mount -t tmpfs -o mode=755 none $directory; done
 mkdir -p /run/etc/cron.d /run/etc/pam.d /var/spool/cron/crontabs
@@ -46,7 +46,7 @@ cp -a /etc/passwd /etc/group /etc/alternatives /run/etc
 mount --bind /run/etc /etc
 printf '%s required pam_permit.so\\n' auth account session > /etc/pam.d/cron
 install -m 644 "$1" /etc/cron.d/test
-exec "$2" -f
+exec env --default-signal "$2" -f
 """
 POLICY = "commands: {teams: {default: [{pool: db-1, users: [root, daemon], trusted: true}]}}"
 
