@@ -156,7 +156,7 @@ def path_without_json(value: Any, declared: Declared) -> str:
 
 def has_tags(node: Any) -> bool:
     """Return whether JSON is in the tagged form."""
-    with suppress(TypeError, ValueError):  # searching the text is several times faster
+    with suppress(TypeError, ValueError, msgspec.EncodeError):  # searching the text is several times faster
         if type(node) in ATOMS or CLASS.encode() not in msgspec.json.encode(node):
             return False
     return CLASS in Contents(node).keys
