@@ -51,6 +51,7 @@ INSERT INTO workflow_links (partition_id, lineage, job_id, scheduled_at, link_jo
 SELECT partition_id, gen_random_uuid(), job_id, scheduled_at, job_id, scheduled_at FROM workflows
 ORDER BY scheduled_at DESC LIMIT 1;
 INSERT INTO run_logs SELECT partition_id, job_id, scheduled_at, 1, 1, 1, '[]' FROM runs ON CONFLICT DO NOTHING;
+INSERT INTO overflow VALUES (gen_random_uuid(), now(), 1, 'tocsin.default', 'http', '', now());
 INSERT INTO job_events SELECT partition_id, gen_random_uuid(), now(), 'skip', 'default', now() FROM runs LIMIT 1
 """
 
@@ -184,7 +185,14 @@ def test_no_table_grows_in_a_month_of_steady_use(database_url: str, monkeypatch:
     )
     print({name: (before[name], after[name]) for name in after})
     assert {name: (before[name], rows) for name, rows in after.items() if rows > before[name]} == {}
-    may_be_empty = {"shard_moves", "gate_queue", "upstream_waits", "old_live_runs", "job_events"}
+    may_be_empty = {
+        "shard_moves",
+        "gate_queue",
+        "upstream_waits",
+        "old_live_runs",
+        "job_events",
+        "next_times",
+    }
     assert {name for name, rows in after.items() if not rows} <= may_be_empty, (
         "the month must use every table"
     )
