@@ -133,7 +133,8 @@ The benchmarks use tocsin as you do: through the command line, the REST API and 
 - one API process, one node and one worker
 - the server that the jobs call, and the systems that tocsin is compared with
 
-Machines differ and are noisy, so trust ratios more than absolute figures. Both sides of a ratio are measured in the same benchmark.
+The benchmarks ran on virtual machines whose speed differs by a factor of about two, so trust ratios more than absolute figures.
+Both sides of a ratio are measured in the same benchmark.
 The figures for workflows, for the burst of {jobs} jobs, and for tocsin's beat and RedBeat on Redis are medians of {rounds} measurements. {others}
 
 `make bench ARGS=--main` installs the servers and measures for about 40 minutes. The command writes this page,
