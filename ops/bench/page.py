@@ -74,7 +74,7 @@ CHAPTERS = {
         "Ten million jobs",
         "One database holds ten million jobs, which are written with SQL and not due, and ten million runs of the last day, of "
         "which one in fifty has failed. Each page of the console is requested 40 times in sequence; not included is the first "
-        "request, which reads from the disk. The first requests of Now also wait a second for the first examination of the cluster. "
+        "request, which reads from the disk. Now counts up to 100,000 failed runs by team, and here each of them belongs to a different job. "
         "The burst of 4,000 plain jobs and the runs one by one are created through the REST API.",
     ),
     "delayed": (

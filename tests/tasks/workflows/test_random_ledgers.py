@@ -92,4 +92,5 @@ def test_faults_in_further_programs(incidents: Incidents, search_seed: int) -> N
 def test_faults_find_the_lost_request_of_release_0_5(incidents: Incidents) -> None:
     path = f"{previous.unpack('7b7bb463')['PYTHONPATH']}:{APPS}"
     with pytest.raises(pytest.fail.Exception, match="a workflow waits for nothing"):
-        check(incidents, range(200), (FaultDriver,), **FAULTS, PYTHONPATH=path)
+        # The defect depends on timing, and 200 programs can miss it.
+        check(incidents, range(600), (FaultDriver,), **FAULTS, PYTHONPATH=path)
