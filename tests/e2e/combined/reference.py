@@ -195,9 +195,10 @@ class Model:
         new, codes = job.calendar, set()
         for at in (at for at in old.named if at % DAY == old.hours[0] * HOUR and not job.paused):
             before, after = old.moved.get(at, at), new.moved.get(at, at)
-            if before is None or {before, after} & {*old.named} - {at}:  # no run is made for this day alone
+            merged = {None, *old.named} - {at}  # at these times, no run is made for this day alone
+            if before in merged:
                 continue
-            if before in job.runs and after is not None and before <= self.now < after:
+            if before in job.runs and after not in merged and before <= self.now < after:
                 codes.add("shifted_day_repeats")
             elif before != at and at // DAY <= self.now // DAY and (-NEVER if after is None else after) <= self.now < before:
                 codes.add("shifted_day_lost")

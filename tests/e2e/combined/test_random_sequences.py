@@ -544,6 +544,24 @@ def test_backlog_under_skip_agrees_with_the_model(tocsin: Deployment) -> None:
     sequence.teardown()
 
 
+@pytest.mark.slow
+def test_day_merged_into_the_past_agrees_with_the_model(tocsin: Deployment) -> None:
+    """The run of 1 March moves from the next day to 28 February, which has a time of its own."""
+    fields = {
+        "calendar": Calendar((0,), 3, (1,), "next"), "after": [], "when": "success", "overlap": "allow",
+        "catch_up": "all", "window": 60, "jitter": 0, "kind": "http", "has_levels": False, "notifies": False,
+        "behaviour": "succeed",
+    }  # fmt: skip
+    steps: Counter[str] = Counter()
+    sequence = Sequence(tocsin, steps)
+    sequence.create([fields] * 3, list(CREATIONS))
+    for step in (sequence.advance, partial(sequence.edit_exclusions, (1,), "previous", "apply")):
+        step()
+        sequence.agree()
+    assert steps["shifted_day_lost"] == 1
+    sequence.teardown()
+
+
 def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:
     steps = sum((check(tocsin, search_seed + offset, 25) for offset in range(4)), Counter())
     # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
