@@ -67,6 +67,26 @@ def test_reset_of_the_parent_continues_its_child(world: Families, is_terminated:
     assert world.ledger.lines() == ["acquired", "released"]
 
 
+@pytest.mark.gate
+@pytest.mark.parametrize("has_own_id", [True, False], ids=["workflow_id", "id"])
+def test_reset_of_the_parent_keeps_the_signals_of_a_child_that_has_not_begun(
+    world: Families, installation: Installation, has_own_id: bool
+) -> None:
+    child_id = world.remote_id if has_own_id else f"{world.tag}/node"
+    options = {"workflow_id": child_id} if has_own_id else {"id": "node"}
+    parent = world.start(code.rack, options | {"pool": world.tag}, "await")
+    eventually(lambda: [item.workflow_id for item in world.client.workflows(parent=world.tag)] == [child_id])
+    child = world.client.workflow(child_id)
+    child.signal("boot", "debian")
+    parent = parent.reset()
+    eventually(lambda: world.client.workflow(child_id).run_id != child.run_id)
+    worker = installation.platform.worker(**installation.worker_env, TOCSIN_POOLS=world.tag)
+    try:
+        assert parent.result(PATIENCE) == f"{child_id} runs debian"
+    finally:
+        worker.stop()
+
+
 def test_child_stops_if_its_repaired_parent_does_not_request_it_again(
     world: Families, installation: Installation
 ) -> None:

@@ -217,11 +217,16 @@ def _repair(
             ), True
     if status == RunStatus.SUCCEEDED:
         return workflow, is_starter
-    if is_starter:  # the workflow has no history, or another one has its ID
-        if status not in (None, *FINAL):
-            messages.terminate(conn, workflow, "its parent was reset")
-        request = replace(request, start=request.start.model_copy(update={"if_ended": "start"}))
-    return _start(conn, link, request)
+    if not is_starter:
+        return _start(conn, link, request)
+    # The workflow has no history, or another one has its ID.
+    if status not in (None, *FINAL):
+        messages.terminate(conn, workflow, "its parent was reset")
+    start = request.start.model_copy(update={"if_ended": "start"})
+    successor, is_new = _start(conn, link, replace(request, start=start))
+    if is_new:
+        repairs.deliver(conn, successor, repairs.unread_messages(conn, workflow))
+    return successor, is_new
 
 
 def _pass_on(conn: Connection, workflow: RunKey, request: Request, is_starter: bool) -> bool:

@@ -36,6 +36,7 @@ from tocsin.workflows.history.events import (
     ENDINGS,
     ENDS_OF_REQUESTS,
     INPUTS,
+    MESSAGES,
     NUMBERED,
     REQUESTS,
     Event,
@@ -237,6 +238,16 @@ def _stop_link(conn: Connection, link: RunKey, reason: str, failed: FailedReques
     elif failed:  # for the next run of the link
         deliver(conn, link, [Event(kind=Kind.REPAIR, at=database_now(conn), data=from_json(request))])
     return lookup.linked_run(lookup.record_of(conn, link)) is not None
+
+
+def unread_messages(conn: Connection, key: RunKey) -> list[Event]:
+    """Return the signals and updates in the inbox of a workflow, in their order."""
+    columns = workflow_inbox.c
+    unread = workflow_inbox.select().where(table_key(workflow_inbox, key), columns.kind.in_(sorted(MESSAGES)))
+    return [
+        Event(kind=Kind(row.kind), at=row.at, data=from_json(from_text(row.data)))
+        for row in conn.execute(unread.order_by(columns.at, columns.item))
+    ]
 
 
 def deliver(conn: Connection, key: RunKey, events: Sequence[Event]) -> None:

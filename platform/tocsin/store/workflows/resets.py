@@ -22,7 +22,7 @@ from tocsin.store.jobs import workflow_id_locks
 from tocsin.store.runs import manual
 from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
-from tocsin.store.schema.tables import jobs, runs, workflow_events, workflow_inbox
+from tocsin.store.schema.tables import jobs, runs, workflow_events
 from tocsin.store.shards.arrays import run_arguments
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now, driver
@@ -30,10 +30,9 @@ from tocsin.store.transitions import creation, details
 from tocsin.store.workflows import lookup, repairs, sql
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
 from tocsin.store.workflows.task_writes import continuation_arguments
-from tocsin.workflows.history.event_data import EventData, from_json
+from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import ENDINGS, INPUTS, MESSAGES, Event, Kind
 from tocsin.workflows.messages import listed_in
-from tocsin.workflows.values.exact_json import from_text
 
 History = Sequence[tuple[int, Event]]  # events with their numbers
 
@@ -196,10 +195,7 @@ def _repeat(conn: Connection, old: RunKey, new: RunKey, first_omitted: int) -> N
     for ending in (event for event in omitted if event.kind in ENDINGS):
         messages += [Event(kind=kind, at=ending.at, data=data) for kind, data in listed_in(ending.data)]
     messages = [event for event in messages if event.data.get("id") not in refused]
-    columns = workflow_inbox.c
-    unread = workflow_inbox.select().where(table_key(workflow_inbox, old), columns.kind.in_(sorted(MESSAGES)))
-    for row in conn.execute(unread.order_by(columns.at, columns.item)):
-        messages.append(Event(kind=Kind(row.kind), at=row.at, data=from_json(from_text(row.data))))
+    messages += repairs.unread_messages(conn, old)
     repairs.deliver(conn, new, sorted(messages, key=lambda event: event.at))
     is_open: EventData = {"open": True} if omitted[0].kind in ENDINGS else {}
     data: EventData = {"from": str(old), "to": str(new), "event": first_omitted, **is_open}
