@@ -262,6 +262,22 @@ async def stamps_meanwhile(tag: str) -> None:
 
 
 @durable
+async def outlives_its_gather(tag: str) -> None:
+    """Fail in two tasks, the second time after their `gather` has raised. A signal then lets the workflow fail."""
+
+    async def send() -> None:
+        await signalled("send")()
+        await ship("DE" if Ledger(tag).is_fixed else "Germany")
+
+    async def process() -> None:
+        await asyncio.gather(checked(tag, "checked"), send())
+
+    order = asyncio.create_task(process())
+    await signalled()()
+    await order
+
+
+@durable
 async def changed_amount(tag: str) -> None:
     """Fail in one task, while the correction also changes the finished work of another."""
 

@@ -64,6 +64,24 @@ def test_reset_before_the_correction_loses_nothing(incidents: Incidents) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.gate
+def test_failure_after_the_end_of_its_gather_stays_a_cause_when_a_signal_arrives(
+    incidents: Incidents,
+) -> None:
+    incidents.worker()
+    run = incidents.start("outlives_its_gather", tag="order")
+    for error, signal in (("the bank is down", "send"), ("two letters", "proceed")):
+        incidents.platform.wait(
+            lambda error=error: error in incidents.platform.client.get("/workflows/order/history").text
+        )
+        incidents.post("/order/signal", name=signal)
+    assert "the bank is down" in incidents.outcome(run)
+    incidents.ledger("order").fix()
+    assert _repair(incidents, "order") is None
+    assert incidents.ledger("order").lines() == ["checked"]
+
+
+@pytest.mark.slow
 def test_activity_is_tried_again_with_its_key_after_an_outage(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "outage")) == "booked"

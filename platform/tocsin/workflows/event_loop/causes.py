@@ -47,7 +47,7 @@ class Causes:
         self.step = 0
         self._chapter = object()
         self._expired: Cause | None = None  # the last time limit
-        self._parents: dict[int, int] = {}
+        self._ancestors: dict[int, list[int]] = {}  # of each live task, beginning with its creator
         self._failures: dict[int, set[Cause]] = {}  # of a task's subtasks, since it last started work
         self._handling: dict[int, dict[Cause, Block]] = {}  # also of tasks that were cancelled meanwhile
         self._created_in: dict[int, Block] = {}  # tasks that were created while an exception was handled
@@ -91,18 +91,19 @@ class Causes:
     def task_created(self, task: asyncio.Task[Any]) -> None:
         """Note which task has created this one."""
         self.work_started()
-        self._parents[hash(task)] = _current_task()
+        creator = _current_task()
+        self._ancestors[hash(task)] = self._live([creator, *self._ancestors.get(creator, ())])
         if block := self.cleanup():
             self._created_in[hash(task)] = block
 
     def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
-        """Pass the causes of a task's failure to the task that created it."""
-        parent, failures = self._parents.pop(hash(task), 0), self._failures.pop(hash(task), set())
+        """Pass the causes of a task's failure to its nearest live ancestor: tasks outlive a failed `gather`."""
+        ancestors, failures = self._ancestors.pop(hash(task), []), self._failures.pop(hash(task), set())
         self._created_in.pop(hash(task), None)
         handling = self._handling.pop(hash(task), {})
         if error is not None:
             self.note(error).siblings.update(failures)
-            receiver = parent if parent in self._parents else 0
+            receiver = next(iter(self._live(ancestors)), 0)
             self._failures.setdefault(receiver, set()).update(self._behind(error))
         elif task.cancelled() and (handling or failures):
             self._handling[hash(task)] = {
@@ -115,6 +116,9 @@ class Causes:
         caught = {cause for cause, block in handled if block == "except"}
         causes = self._behind(error).union(*self._failures.values(), {cause for cause, _ in handled} - caught)
         return {"causes": sorted(map(list, causes)), "handling": sorted(map(list, caught - causes))}
+
+    def _live(self, tasks: list[int]) -> list[int]:
+        return [task for task in tasks if task in self._ancestors]
 
     def _behind(self, error: BaseException) -> set[Cause]:
         causes: set[Cause] = set()
