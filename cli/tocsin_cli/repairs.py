@@ -20,8 +20,6 @@ def report(client: Client, workflow: str, run: dict[str, Any]) -> bool:
 
     Only a worker can show whether the workflow's own code was fixed, so a doubtful repair is awaited for a moment.
     """
-    if "repeatedCalls" not in run:  # from a server of 0.5.0
-        return True
     for calls in run["repeatedCalls"]:
         note(f"repeats {_name(calls)}")
     if not run["repeatedCalls"]:
@@ -45,7 +43,7 @@ def report(client: Client, workflow: str, run: dict[str, Any]) -> bool:
 def warn_of_kept_failures(client: Client, run_ids: Sequence[str]) -> None:
     """Warn if the repair of one of the first workflows would repeat no call although calls have failed."""
     for run_id in run_ids[:MAX_PREVIEWS]:
-        with suppress(Failure):  # of a server of 0.5.0, or of a workflow that the repair itself will refuse
+        with suppress(Failure):  # of a workflow that the repair itself will refuse
             if failed_calls := client.get(f"/workflows/{run_id}/reset")["failedCalls"]:
                 note(f"warning: the repair of {run_id} repeats no call, although these calls have failed:")
                 _list_failed(failed_calls)

@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0072. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0073. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -97,25 +97,16 @@ CREATE TABLE triggers (
     -- The scheduled time is in the key because two retries of one job may be due at the same time.
     PRIMARY KEY (partition_id, fire_at, job_id, scheduled_at)
 );
--- For store/access/usage.py (_HAS_ENDED); store/dependencies/sql.py (JOBS); store/earlier_releases.py
--- (END_RESERVATIONS); store/edits/job_edits.py (_TRIGGERS, _lock); store/edits/stopping.py (_WITHDRAW);
--- store/jobs/listing.py (partial, by_names); store/jobs/records.py (get); store/jobs/search.py (whole_jobs);
--- store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END); store/runs/cancellation.py (lock_run_triggers);
--- store/runs/reading.py (_GET, assembled); store/scheduled_times/calendar.py (_NEXT_BY_JOB);
--- store/service_levels/sql.py (LOCK); store/transitions/attempts.py (_NEXT_RUN_IN); store/transitions/edits.py
--- (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN); store/workflows/lost_requests.py
--- (HAS_LOST_REQUEST); store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS);
--- store/workflows/sql.py (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py
--- (_JOBS).
+-- For store/access/usage.py (_HAS_ENDED); store/dependencies/sql.py (JOBS); store/edits/job_edits.py (_TRIGGERS,
+-- _lock); store/edits/stopping.py (_WITHDRAW); store/jobs/listing.py (partial, by_names); store/jobs/records.py
+-- (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END);
+-- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
+-- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/attempts.py
+-- (_NEXT_RUN_IN); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN);
+-- store/workflows/lost_requests.py (HAS_LOST_REQUEST); store/workflows/messages.py (_IS_WAITING);
+-- store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py (CONTINUE); store/workflows/waits.py
+-- (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
-
--- Used only by nodes and workers of 0.5.0, which prepare bursts.
-CREATE TABLE next_times (
-    scheduled_at timestamptz NOT NULL,
-    spec_id bigint NOT NULL,
-    next_at timestamptz,  -- NULL: the schedule ends
-    PRIMARY KEY (scheduled_at, spec_id)
-);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.
 CREATE TABLE runs (

@@ -9,7 +9,7 @@ set -Eeuo pipefail
 trap 'echo "setup.sh: line $LINENO failed with exit code $?; correct the cause and run the script again" >&2' ERR
 
 usage() {
-  echo "usage: setup.sh DOMAIN WHEEL, such as: setup.sh tocsin.example.com tocsin-0.6.0-py3-none-any.whl" >&2
+  echo "usage: setup.sh DOMAIN WHEEL, such as: setup.sh tocsin.example.com tocsin-0.7.0-py3-none-any.whl" >&2
   exit 2
 }
 [ $# -eq 2 ] || usage

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from tocsin.workflows.errors import PermanentError as PermanentError
     from tocsin_tasks.worker import Worker as Worker
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 if not os.path.exists(os.path.join(os.path.dirname(__file__), "store", "__init__.py")):
     from tocsin.client_package import MissingModuleFinder

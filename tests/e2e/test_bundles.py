@@ -1,4 +1,4 @@
-"""The runs of a burst share messages, unless a worker of their queue could not read them."""
+"""The runs of a burst share messages."""
 
 from __future__ import annotations
 
@@ -59,8 +59,7 @@ def test_bundles_of_a_stopped_worker_go_to_another_one(platform, receiver):
 
 
 @pytest.mark.slow
-def test_worker_of_the_previous_release_gets_single_runs(platform, receiver):
-    start_worker(platform)
+def test_worker_of_the_previous_release_reads_the_bundles(platform, receiver):
     start_worker(platform, **previous.unpack())
     fire_burst(platform, receiver)
     platform.wait(lambda: count(platform, "succeeded") == RUNS)

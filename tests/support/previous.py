@@ -15,7 +15,7 @@ from tests.support.tools import cached
 _ARCHIVES = DATA / "previous"
 _ROOTS = ("platform", "beatshard", "tasks", "track", "api", "cli")
 # Commits, the oldest first.
-RELEASES = ("a8a4806", "4ec3814", "24274eb", "783d629a", "f47f598e", "00d21a86", "7b7bb463")
+RELEASES = ("a8a4806", "4ec3814", "24274eb", "783d629a", "f47f598e", "00d21a86", "7b7bb463", "a7d4fa77")
 THIS_RELEASE = {"PYTHONPATH": ""}
 
 

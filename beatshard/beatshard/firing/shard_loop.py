@@ -34,7 +34,6 @@ from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, format_job_id
 from tocsin.runtime import crash_points
 from tocsin.store.attempts import reaping
-from tocsin.store.cluster import features
 from tocsin.store.shards import Shard, connect, partition_locations, snapshots
 from tocsin.store.shards.connections import CUSTOM_PLANS
 from tocsin.store.shards.day_ranges import groups
@@ -246,8 +245,6 @@ class ShardLoop:
             snapshot = snapshots.oldest(self._conn)
             self._trigger_cursor.observe(snapshot)
             self._lease_cursor.observe(snapshot)
-            if self.shard == self._settings.shards.shards[0]:
-                self._publisher.bundled_queues = features.bundled_queues(self._conn)
         if self._ownership.sync(self._conn):
             self._look_now()
         if now >= self._next_look(now):

@@ -1,12 +1,9 @@
-"""Bundles: several runs in one message, because a message costs node, broker and worker more than a claim.
-
-A worker of 0.5.0 would read only the first run, so a queue gets bundles only while all its workers know them.
-"""
+"""Bundles: several runs in one message, because a message costs node, broker and worker more than a claim."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from beatshard.publishing.encoding import queue_of
@@ -24,7 +21,7 @@ class Message(NamedTuple):
     runs: Sequence[QueuedRun]
 
 
-def messages_of(runs: Sequence[QueuedRun], spread: int, bundled_queues: Container[str]) -> list[Message]:
+def messages_of(runs: Sequence[QueuedRun], spread: int) -> list[Message]:
     """Return the messages for these runs; their queues keep the order of their first runs.
 
     Kinds with queues of their own have few slots and long runs, so each of their runs can go to another worker.
@@ -34,7 +31,6 @@ def messages_of(runs: Sequence[QueuedRun], spread: int, bundled_queues: Containe
         groups[queue_of(run, spread), run.task_kind].append(run)
     messages = []
     for (queue, kind), group in groups.items():
-        is_bundled = queue in bundled_queues and kind not in OWN_QUEUES
-        size = min(MAX_RUNS, len(group) // MIN_MESSAGES or 1) if is_bundled else 1
+        size = 1 if kind in OWN_QUEUES else min(MAX_RUNS, len(group) // MIN_MESSAGES or 1)
         messages += [Message(queue, group[first : first + size]) for first in range(0, len(group), size)]
     return messages

@@ -133,8 +133,6 @@ def in_turn(urls: Sequence[str]) -> Iterator[str]:
 class Publisher(Protocol):
     """Publisher with a thread of its own."""
 
-    bundled_queues: frozenset[str]  # whose workers can read several runs in one message; set by any thread
-
     @property
     def counts(self) -> Counts:
         """Return the totals since it was created."""
@@ -209,7 +207,6 @@ class ThreadedPublisher(ABC):
 
     def __init__(self, spread: int) -> None:
         self.counts = Counts()
-        self.bundled_queues = frozenset[str]()
         self._spread = spread
         self._backlog = Backlog()
         self._lanes = Lanes()
@@ -256,9 +253,7 @@ class ThreadedPublisher(ABC):
         self._thread.join(10)
 
     def _messages(self, pending: PendingBatch) -> list[PendingMessage]:
-        return [
-            (message, pending) for message in messages_of(pending[0].runs, self._spread, self.bundled_queues)
-        ]
+        return [(message, pending) for message in messages_of(pending[0].runs, self._spread)]
 
     def _settle(self, pending: PendingBatch, runs: int = 1) -> None:
         """Count runs of the batch as confirmed."""

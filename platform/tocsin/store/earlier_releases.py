@@ -1,4 +1,4 @@
-"""Support for the live processes of 0.5.0, and for the rows and cursors that earlier releases have left.
+"""Support for the live processes of 0.6.0, and for the rows and cursors that earlier releases have left.
 
 Each part names the release that it serves.
 """
@@ -8,17 +8,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from tocsin.store.shards.arrays import columns
-
 if TYPE_CHECKING:
-    from datetime import datetime
     from uuid import UUID
 
     from psycopg import Connection
 
-# For API processes of 0.5.0, which refuse a job with one of these features unless all nodes and workers report it.
-FEATURE_NAMES = ("notify.output",)
-# The kinds of tasks that workers of 0.5.0 execute. Any other kind is a feature.
+# Nodes of 0.6.0 put several runs into one message only if all workers of its queue report this name.
+FEATURE_NAMES = ("bundles",)
+# The kinds of tasks that workers of 0.6.0 execute. Any other kind is a feature.
 JOB_KINDS = ("celery", "command", "docker", "function", "http", "kubernetes", "notice", "workflow")
 
 # Programs of all releases can recognize an attempt that awaits a callback by this prefix in `attempts[].worker`.
@@ -35,23 +32,6 @@ WHERE partition_id = %s AND namespace = %s AND shard = %s AND batch IS DISTINCT 
 _DELETE_UNTIL = """
 DELETE FROM job_events WHERE namespace = %s AND created_at <= %s
   AND partition_id NOT IN (SELECT partition_id FROM shard_moves WHERE moved_to IS NOT NULL)
-"""
-# Index: triggers_job. A worker of 0.5.0 reserves a trigger by postponing it for up to 30 s, and then fires it itself.
-END_RESERVATIONS = """
-WITH reserved AS MATERIALIZED (
-    SELECT t.ctid AS row, t.partition_id, t.job_id
-    FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
-    JOIN triggers t USING (partition_id, job_id)
-    WHERE t.kind = 'schedule' AND t.jitter_us = 0 AND t.fire_at > t.scheduled_at
-      AND t.fire_at <= t.scheduled_at + interval '30 s'
-), free AS MATERIALIZED (
-    SELECT r.* FROM reserved r
-    CROSS JOIN LATERAL (SELECT FROM triggers t WHERE t.ctid = r.row FOR UPDATE SKIP LOCKED) t
-), ended AS (
-    UPDATE triggers t SET fire_at = t.scheduled_at FROM free f
-    WHERE t.ctid = f.row AND t.partition_id = f.partition_id RETURNING t.job_id, t.fire_at
-)
-SELECT r.partition_id, r.job_id, e.fire_at FROM reserved r LEFT JOIN ended e USING (job_id)
 """
 
 _JOBS = ("owner", "name", "label", "paused", "list")
@@ -73,19 +53,6 @@ def delete_read_events(conn: Connection, shard: UUID, team: str, *, home_conn: C
     """
     if cursor := home_conn.execute(_READ_BY_TIME, (home, team, shard)).fetchone():
         conn.execute(_DELETE_UNTIL, (team, cursor[0]))
-
-
-def end_reservations(
-    conn: Connection, jobs: Collection[tuple[int, UUID]]
-) -> dict[tuple[int, UUID], datetime | None]:
-    """Take back the triggers of these jobs that workers of 0.5.0 have reserved.
-
-    Returns when each of these triggers is due, or None if it is locked: a worker may be starting its run.
-    """
-    if not jobs:
-        return {}
-    rows = conn.execute(END_RESERVATIONS, columns(jobs))
-    return {(partition, job_id): fire_at for partition, job_id, fire_at in rows}
 
 
 def cursor_filters(filters: Mapping[str, object], in_use: Collection[str]) -> Iterator[dict[str, object]]:

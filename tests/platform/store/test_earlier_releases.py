@@ -26,11 +26,11 @@ REQUIRED_NAMES = (
 
 
 @pytest.mark.slow
-def test_features_that_the_previous_api_requires_are_reported() -> None:
+def test_features_that_the_previous_release_requires_are_reported() -> None:
     output = subprocess.check_output(
         [sys.executable, "-c", REQUIRED_NAMES], env={**os.environ, **unpack()}, text=True, timeout=PATIENCE
     )
-    required = set(output.split())
+    required = {*output.split(), "bundles"}  # which the nodes ask for
     assert required == set(earlier_releases.FEATURE_NAMES)
     assert required <= set(features.names())
     assert required.isdisjoint(feature.name for feature in features.FEATURES)

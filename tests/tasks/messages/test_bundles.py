@@ -41,15 +41,15 @@ def message_with(content, queue="default"):
 )
 def test_only_many_short_runs_share_messages(count, kind, sizes):
     runs = runs_of(count, kind)
-    messages = messages_of(runs, 1, {queue_of(runs[0])})
+    messages = messages_of(runs, 1)
     assert [len(message.runs) for message in messages] == sizes
     assert [run for message in messages for run in message.runs] == runs
 
 
 def test_queues_and_kinds_share_no_message():
     runs = runs_of(16, tier="critical") + runs_of(16) + runs_of(16, "notice")
-    messages = messages_of(runs, 1, {queue_of(runs[-1])})
-    assert [len(message.runs) for message in messages] == [1] * 16 + [2] * 16
+    messages = messages_of(runs, 1)
+    assert [len(message.runs) for message in messages] == [2] * 24
     assert all(
         queue_of(run) == queue and run.task_kind == runs[0].task_kind
         for queue, runs in messages

@@ -24,7 +24,6 @@ from tocsin.model.tasks.task_kinds import JOB_KINDS
 from tocsin.store import earlier_releases
 
 if TYPE_CHECKING:  # workers do without SQLAlchemy
-    import psycopg
     from sqlalchemy import Connection
 
 
@@ -45,13 +44,7 @@ FEATURES: tuple[Feature, ...] = (
         if kind not in earlier_releases.JOB_KINDS
     ),
 )
-BUNDLES = "bundles"  # several runs in one message; no job uses it
 
-# Index: none; the table has one row per worker.
-QUEUES_WITH_FEATURE = """
-SELECT queue FROM workers, unnest(queues) AS queue WHERE expires_at > clock_timestamp()
-GROUP BY queue HAVING bool_and(coalesce(features, '{}') @> ARRAY[%s::text])
-"""
 # Index: none; the table has one row per worker.
 _OLDER_WORKER = """
 SELECT worker_id FROM workers
@@ -70,17 +63,12 @@ ORDER BY owner LIMIT 1
 
 def names() -> list[str]:
     """Return the names of the features that this release knows."""
-    return sorted({*earlier_releases.FEATURE_NAMES, BUNDLES, *(feature.name for feature in FEATURES)})
+    return sorted({*earlier_releases.FEATURE_NAMES, *(feature.name for feature in FEATURES)})
 
 
 def node_report(node_id: str) -> dict[str, Any]:
     """Return what a node stores in each partition that it takes."""
     return {"node": node_id, "version": __version__, "features": names()}
-
-
-def bundled_queues(conn: psycopg.Connection[Any]) -> frozenset[str]:
-    """Return the queues that have workers, all of which read bundles. The connection must be to the first shard."""
-    return frozenset(queue for (queue,) in conn.execute(QUEUES_WITH_FEATURE, (BUNDLES,)))
 
 
 def used(document: Mapping[str, Any]) -> list[Feature]:

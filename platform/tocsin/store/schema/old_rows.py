@@ -161,7 +161,6 @@ WITH_JOB = (
 # Tables that maintenance does not clean, with the reason.
 UNLIMITED = {
     "triggers": "a trigger is deleted when it fires for the last time",
-    "next_times": "only nodes of 0.5.0 write it, and they delete the times that have passed",
     "old_live_runs": "a row is deleted when its run ends",
     "gate_queue": "a row is deleted when its run gets a permit or has ended",
     "permits": "the permits of ended runs are deleted when the team's next run asks for one",

@@ -141,16 +141,6 @@ triggers = Table(
     comment="What is due next: the next time of each schedule, and each run that waits to be queued",
 )
 
-next_times = Table(
-    "next_times",
-    metadata,
-    Column("scheduled_at", Instant, nullable=False),
-    Column("spec_id", BigInteger, nullable=False),
-    Column("next_at", Instant),  # NULL: the schedule ends
-    PrimaryKeyConstraint("scheduled_at", "spec_id"),
-    comment="Used only by nodes and workers of 0.5.0, which prepare bursts",
-)
-
 
 def run_key() -> tuple[Column[Any], ...]:  # the columns that name a run
     return (*_key(), Column("scheduled_at", Instant, nullable=False))

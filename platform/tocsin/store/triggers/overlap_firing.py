@@ -38,7 +38,6 @@ from tocsin.model.catch_up import CatchUpDecision
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, Limit, admit, admit_requested
 from tocsin.model.status import Overlap, RunStatus, TriggerKind
-from tocsin.store import earlier_releases
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema import live_runs
 from tocsin.store.shards.arrays import columns
@@ -51,7 +50,6 @@ from tocsin.store.triggers.plans import PlanCache
 from tocsin.store.triggers.skip_backlog import Backlog, JobKey
 
 MAX_LATE_RUNS = 1000  # runs that wait although their job's policy has no room for them
-_RETRY_LOCKED = timedelta(milliseconds=20)
 HANGING = timedelta(hours=1)  # a run that is skipped for one of this age is notified
 
 
@@ -140,7 +138,6 @@ def fire_with_overlap_policy(
     cursor = conn.cursor(row_factory=args_row(_Trigger))
     triggers = cursor.execute(days.bind(sql.LOCK_OVERLAP_TRIGGERS), args).fetchall()
     result.due = len(triggers)
-    triggers = _end_reservations(conn, triggers, args["now"], result)
     if not triggers:
         return result
     jobs = _lock_jobs(conn, triggers, args["teams"])
@@ -194,24 +191,6 @@ def fire_with_overlap_policy(
     if shortened and conn.execute(RELEASE_OF_JOBS, columns(shortened)).rowcount:
         result.advanced += [(partition, args["now"]) for partition, _ in shortened]
     return result
-
-
-def _end_reservations(
-    conn: Connection, triggers: Sequence[_Trigger], now: datetime, result: OverlapResult
-) -> list[_Trigger]:
-    """Keep workers of 0.5.0 from firing the jobs that have another run to admit; return the triggers to fire.
-
-    If a worker is starting such a run right now, the other run stays due until it can be counted.
-    """
-    jobs_by_kind: dict[str, set[JobKey]] = defaultdict(set)
-    for trigger in triggers:
-        jobs_by_kind[trigger.kind].add((trigger.partition, trigger.job_id))
-    # This transaction fires the schedules that it has locked.
-    due_times = earlier_releases.end_reservations(
-        conn, jobs_by_kind[TriggerKind.RUN] - jobs_by_kind[TriggerKind.SCHEDULE]
-    )
-    result.advanced += [(partition, at or now + _RETRY_LOCKED) for (partition, _), at in due_times.items()]
-    return [t for t in triggers if due_times.get((t.partition, t.job_id), now) is not None]
 
 
 def _skip_overlapped(

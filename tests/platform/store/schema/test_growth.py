@@ -191,7 +191,6 @@ def test_no_table_grows_in_a_month_of_steady_use(database_url: str, monkeypatch:
         "upstream_waits",
         "old_live_runs",
         "job_events",
-        "next_times",
     }
     assert {name for name, rows in after.items() if not rows} <= may_be_empty, (
         "the month must use every table"

@@ -26,6 +26,7 @@ pytestmark = pytest.mark.gate
 # Removals that are allowed because the previous release no longer needs them: "0012: jobs.old is gone".
 CONTRACTED = {
     "0069: function suspension_from_previous_release() is gone or returns something else",
+    *(f"0073: next_times.{name} is gone" for name in ("scheduled_at", "spec_id", "next_at")),
     # No release has had these.
     "0058: function record_skipped_run() is gone or returns something else",
     *(

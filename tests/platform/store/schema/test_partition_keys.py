@@ -35,7 +35,6 @@ DISTRIBUTED = {
 REFERENCE = {"specs"}  # the same rows everywhere, read with every partition
 # These are not distributed by partition. The coordinator's claims are one small table that is read whole.
 LOCAL = {
-    "next_times",
     "overflow",
     "maintenance_windows",
     "nodes",

@@ -19,7 +19,6 @@ from tocsin.store.shards import connect, engine_for, first_shard
 
 # Tables that are not about one job: they have no partition to lead with.
 GLOBAL = {
-    "next_times",
     "overflow",
     "specs",
     "partitions",
@@ -51,7 +50,6 @@ def test_every_table_moves_with_its_partition_or_is_tied_to_a_database() -> None
         "maintenance_windows",
         "delayed_stamp_revocations",
         "specs",
-        "next_times",  # only processes of 0.5.0 use it
         "overflow",  # messages, which a worker passes to the shard of their run
         "old_live_runs",  # the triggers of `runs` write it in each shard
     )
