@@ -4,10 +4,8 @@ Celery's own path costs some 200 µs a message. Here the constant parts are enco
 message is joined from bytes in a few microseconds. A golden test compares the result with what Celery sends. All text
 from users (the job's name) goes through JSON or `repr`, never into the frame raw.
 
-A message is that of its first run, and names further runs in the keyword `more`.
-
-Weakness: the frames assume that a message fits into one body frame; the largest has 1 kB, and the smallest frame that
-AMQP allows is 4 KiB.
+A message is that of its first run, and names further runs in the keyword `more`. The keyword `targets` has a hint for
+each of these runs.
 """
 
 from __future__ import annotations
@@ -27,6 +25,7 @@ from tocsin.store.triggers.partitions import QueuedRun
 
 _EMBED = {"callbacks": None, "errbacks": None, "chain": None, "chord": None}
 _END = b"\xce"
+_BODY_FRAME = 4088  # bytes of a body that fit into the smallest frame that AMQP allows
 # content-type, content-encoding, headers, delivery-mode, correlation-id, reply-to; as Celery, no priority
 _FLAGS = 1 << 15 | 1 << 14 | 1 << 13 | 1 << 12 | 1 << 10 | 1 << 9
 _PUBLISH = pack(">HHH", 60, 40, 0)
@@ -83,11 +82,14 @@ def headers(run: QueuedRun) -> dict[str, Any]:
 
 def body(run: QueuedRun, *more: QueuedRun) -> list[Any]:
     """Return the positional arguments, keyword arguments and the embedded options of Celery."""
-    return [[run.run_id, run.attempt], _keywords(more), _EMBED]
+    return [[run.run_id, run.attempt], _keywords(run, more), _EMBED]
 
 
-def _keywords(more: Sequence[QueuedRun]) -> dict[str, Any]:
-    return {"more": [[run.run_id, run.attempt] for run in more]} if more else {}
+def _keywords(run: QueuedRun, more: Sequence[QueuedRun]) -> dict[str, Any]:
+    keywords: dict[str, Any] = {"targets": [named.target for named in (run, *more)]}
+    if more:
+        keywords["more"] = [[further.run_id, further.attempt] for further in more]
+    return keywords
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +119,7 @@ def _template(task_kind: str, queue: str, channel: int) -> _Template:
 
 
 def frames(run: QueuedRun, queue: str, channel: int, more: Sequence[QueuedRun] = ()) -> bytes:
-    """Return the three AMQP frames of one message: publish (mandatory), content header, body."""
+    """Return the AMQP frames of one message: publish (mandatory), content header, body."""
     template = _template(run.task_kind, queue, channel)
     run_id, attempt = run.run_id.encode(), run.attempt
     id_field = _long(run_id)
@@ -126,7 +128,7 @@ def frames(run: QueuedRun, queue: str, channel: int, more: Sequence[QueuedRun] =
         b"{'job': %b, 'run': '%b', 'attempt': %d}" % (repr(run.job_name).encode(), run_id, attempt)
     )
     table = template.constant + _OWN_HEADERS % (id_field, id_field, argsrepr, kwargsrepr)
-    payload = _BODY % (run_id, attempt, json.dumps(_keywords(more)).encode() if more else b"{}")
+    payload = _BODY % (run_id, attempt, json.dumps(_keywords(run, more)).encode())
     content = b"".join(
         (
             pack(">HHQH", 60, 0, len(payload), _FLAGS),
@@ -138,7 +140,8 @@ def frames(run: QueuedRun, queue: str, channel: int, more: Sequence[QueuedRun] =
             template.reply_to,
         )
     )
-    return template.method + _frame(2, channel, content) + _frame(3, channel, payload)
+    parts = [_frame(3, channel, payload[at : at + _BODY_FRAME]) for at in range(0, len(payload), _BODY_FRAME)]
+    return b"".join((template.method, _frame(2, channel, content), *parts))
 
 
 def _frame(kind: int, channel: int, payload: bytes) -> bytes:

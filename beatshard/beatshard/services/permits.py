@@ -1,9 +1,10 @@
 """Grant permits to runs that wait for a concurrency limit shared by several jobs (`tocsin.store.concurrency`).
 
 One daemon thread per node serves the namespaces whose permits are stored in a partition of this node, so no shard's
-firing waits for another shard. Each round reads the waiting runs of all shards, oldest request first, and the
-permits of runs that have ended; writes the new permits; and last gives their runs a trigger. A node that dies in
-between leaves permits whose runs still wait: the next round, on any node, releases them.
+firing waits for another shard. Each round reads the waiting runs of all shards, by tier and oldest request
+first, and the states of the runs with permits; writes the new permits; and then gives their runs a trigger. A node
+that dies in between leaves permits whose runs still wait: the next round, on any node, releases them. Last, unbegun
+runs that keep a higher tier waiting go back into the queue, and the next round passes on their permits.
 
 A round starts on a notification, otherwise every second, and sooner while runs are waiting.
 """
@@ -12,8 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from typing import TypeVar
@@ -27,7 +27,7 @@ from tocsin.ids import RunKey
 from tocsin.model.policy import WaitingRun
 from tocsin.runtime import crash_points
 from tocsin.store.concurrency import permits, queue
-from tocsin.store.concurrency.permits import Permit
+from tocsin.store.concurrency.holders import Holders
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import transaction
 from tocsin.store.shards.day_ranges import groups
@@ -50,8 +50,12 @@ class PermitGranter(PeriodicService):
     def run_round(self) -> float | None:
         """Grant the permits that are free."""
         keys_by_namespace = self._limit_keys()
-        for namespace, limit_keys in keys_by_namespace.items():
+        has_displaced = [
             self.attempt(f"team {namespace}", self._grant, namespace, limit_keys)
+            for namespace, limit_keys in keys_by_namespace.items()
+        ]
+        if any(has_displaced):
+            return 0.0
         return BUSY_INTERVAL if keys_by_namespace else None
 
     def _log_wait(self, item: str, reason: str) -> None:
@@ -75,30 +79,66 @@ class PermitGranter(PeriodicService):
                     limit_keys[namespace].add(limit_key)
         return limit_keys
 
-    def _grant(self, namespace: str, limit_keys: set[str]) -> None:
+    def _grant(self, namespace: str, limit_keys: set[str]) -> bool:
+        """Grant the free permits of a team; return whether a run has given up its permit."""
         home_partition = permits.home_of(namespace)
         held = self._run_at(home_partition, lambda conn: permits.held(conn, namespace))
-        states = self._states(held)
-        ended = [permit for permit in held if permit.key in states and states[permit.key].has_ended]
-        in_queue = {key for key, state in states.items() if state.is_waiting and not state.has_ended}
-        retries = {key for key in in_queue if states[key].awaits_retry}
-        live = Counter(permit.limit_key for permit in held) - Counter(permit.limit_key for permit in ended)
-        waiting = self._next_runs(limit_keys, live, has_retries=bool(retries))
+        holders = Holders(held, self._read(queue.states, [permit.key for permit in held]))
+        starts = holders.changed_starts(self._read(queue.starts, holders.rated_runs(), by_day=True))
+        waiting = self._next_runs(limit_keys, holders)
         waiting.sort(key=lambda run: (run.requested_at, run.key.scheduled_at, run.key.job_id))
-        permitted = {permit.key for permit in held}
-        candidates = [run for run in waiting if run.key not in permitted]
-        candidates += [replace(run, has_permit=True) for run in waiting if run.key in retries]
+        candidates = holders.candidates(waiting)
         quota = self._settings.policy.quota_of(namespace)
         limits = quota.runs_at_once, quota.runs_per_minute
-        granted = self._run_at(
-            home_partition, lambda conn: permits.grant_next(conn, namespace, ended, candidates, *limits)
-        )
+
+        def grant(conn: Connection) -> list[RunKey]:
+            if starts:
+                permits.note_starts(conn, namespace, starts)
+            return permits.grant_next(conn, namespace, holders.ended, candidates, *limits)
+
+        granted = set(self._run_at(home_partition, grant))
         if granted:
             crash_points.point("after-permit-before-admission")
-        self._admit([*(in_queue - retries), *granted])
+        tickets = holders.unreleased | {run.key: run.ticket for run in candidates if run.key in granted}
+        for shard, keys in self._groups(list(tickets), by_day=True):
+            self._run_in(shard, partial(queue.admit, runs=keys, tickets=tickets))
+        refused = [run for run in candidates if run.key not in granted and not run.has_permit]
+        return self._displace(namespace, holders, refused)
 
-    def _next_runs(self, limit_keys: set[str], live: Counter[str], *, has_retries: bool) -> list[WaitingRun]:
-        """Return the waiting runs that may get a permit; `live` counts the permits in use.
+    def _displace(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
+        """Send the unbegun runs back into the queue that keep higher tiers waiting; return whether there were any."""
+        quota = self._settings.policy.quota_of(namespace)
+        limits = quota.runs_at_once, quota.runs_per_minute
+        if not (ranks := holders.below(refused, across_limits=limits != (None, None))):
+            return False
+        run_limits = self._read(queue.limits_of, [permit.key for permit in ranks])
+        unbegun = {
+            permit: WaitingRun(
+                key=permit.key,
+                limit_key=permit.limit_key,
+                most=run_limits[permit.key][0],
+                per_minute=run_limits[permit.key][1],
+                requested_at=permit.granted_at,
+                rank=rank,
+            )
+            for permit, rank in ranks.items()
+            if permit.key in run_limits
+        }
+        displaced = self._run_at(
+            permits.home_of(namespace),
+            lambda conn: permits.displaced(conn, namespace, unbegun, refused, *limits),
+        )
+        limit_keys = {run.key: run.limit_key for run in displaced}
+        return (
+            sum(
+                self._run_in(shard, partial(queue.withdraw, runs=keys, limits=limit_keys))
+                for shard, keys in self._groups(list(limit_keys), by_day=True)
+            )
+            > 0
+        )
+
+    def _next_runs(self, limit_keys: set[str], holders: Holders) -> list[WaitingRun]:
+        """Return the waiting runs that may get a permit.
 
         The first run of a limit shows how many are free, so the queue behind a full limit is not read.
         """
@@ -106,17 +146,18 @@ class PermitGranter(PeriodicService):
         has_several = len(self._reachable) > 1
         times = {shard: self._run_in(shard, queue.now) if has_several else None for shard in self._reachable}
         first_runs, had_ended_run = self._heads(times, limit_keys, 1)
-        free = {run.limit_key: run.most - live[run.limit_key] for run in first_runs if run.most is not None}
-        with_room = {
-            run.limit_key
-            for run in first_runs
-            if has_retries or run.most is None or run.most - live[run.limit_key] > 1
-        }
+        free: Counter[str] = Counter()
+        with_room = set()
+        for run in first_runs:
+            if run.most is not None:
+                free[run.limit_key] = max(free[run.limit_key], run.most - holders.count_before(run))
+            if holders.retries or run.most is None or free[run.limit_key] > 1:
+                with_room.add(run.limit_key)
         # A run that has ended hides the next one of its shard.
         longer = with_room | had_ended_run
         keys_by_count: dict[int, set[str]] = defaultdict(set)
         for limit_key in longer:
-            keys_by_count[min(max(free.get(limit_key, 0), MAX_WAITING_RUNS), MAX_GRANTED_RUNS)].add(limit_key)
+            keys_by_count[min(max(free[limit_key], MAX_WAITING_RUNS), MAX_GRANTED_RUNS)].add(limit_key)
         waiting = [run for run in first_runs if run.limit_key not in longer]
         for count, keys in keys_by_count.items():
             waiting += self._heads(times, keys, count)[0]
@@ -138,24 +179,24 @@ class PermitGranter(PeriodicService):
                 self._run_in(shard, partial(queue.forget, runs=heads.gone))
         return waiting, shortened
 
-    def _states(self, held: Sequence[Permit]) -> dict[RunKey, queue.HolderState]:
-        """Return the states of the runs with these permits, without those in unreachable shards."""
-        states: dict[RunKey, queue.HolderState] = {}
-        for shard, keys in self._by_shard(permit.key for permit in held).items():
+    def _read(
+        self, read: Callable[..., dict[RunKey, T]], runs: Sequence[RunKey], *, by_day: bool = False
+    ) -> dict[RunKey, T]:
+        """Return what a function reads about these runs, without those in unreachable shards."""
+        values: dict[RunKey, T] = {}
+        for shard, keys in self._groups(runs, by_day=by_day):
             if shard in self._reachable:
-                states |= self._run_in(shard, partial(queue.states, runs=keys))
-        return states
+                values |= self._run_in(shard, partial(read, runs=keys))
+        return values
 
-    def _admit(self, runs: Sequence[RunKey]) -> None:
-        for shard, keys in self._by_shard(runs).items():
-            for group in groups(keys, lambda key: key):
-                self._run_in(shard, partial(queue.admit, runs=group))
-
-    def _by_shard(self, runs: Iterable[RunKey]) -> dict[Shard, list[RunKey]]:
+    def _groups(self, runs: Iterable[RunKey], *, by_day: bool) -> Iterator[tuple[Shard, Sequence[RunKey]]]:
+        """Yield the runs of each shard; `by_day` in groups for statements that read their days."""
         runs_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)
         for key in runs:
             runs_by_shard[self._settings.shards.shard_of(key.partition)].append(key)
-        return runs_by_shard
+        for shard, keys in runs_by_shard.items():
+            for group in groups(keys, lambda key: key) if by_day else [keys]:
+                yield shard, group
 
     def _run_in(self, shard: Shard, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of this shard, on a connection that this thread keeps."""

@@ -78,6 +78,13 @@ def parse_queue(name: str) -> tuple[str, str]:
     return tier, suffixes[0].replace("~", ".") if has_pool else DEFAULT_POOL
 
 
+@lru_cache(maxsize=4096)  # a worker calls it for each message
+def route_of(queue: str, kind: str) -> str:
+    """Return the kind, tier and pool that a run must still have to be claimed by a message of this queue."""
+    tier, pool = parse_queue(queue)
+    return f"{kind}/{tier}/{pool.partition('@')[0]}"
+
+
 def release_pool(pool: str, release: str | None) -> str:
     """Return the part of a pool that has this release; without one, the whole pool."""
     return f"{pool}@{release}" if release and release != APP_PREFIX else pool

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -18,7 +18,7 @@ from tocsin.ids import RunKey
 from tocsin.model.duration import Whole
 from tocsin.model.job import RetryPolicy
 from tocsin.model.retry_condition import exactness
-from tocsin.model.status import Overlap, Reason
+from tocsin.model.status import Overlap, Reason, Tier
 from tocsin.model.tasks.task_kinds import TASK_KINDS
 
 # Request timeout, "too early", rate limiting and server errors are temporary; other client errors would occur again.
@@ -250,20 +250,22 @@ def admit_requested(limit: Limit, active: int, count: int) -> list[Admission]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitingRun:
-    """Run that waits for a concurrency limit; None means that there is no such limit."""
+    """Run that has not begun its attempt under a concurrency limit; None means that there is no such limit."""
 
     key: RunKey
     limit_key: str
     most: int | None  # maximum concurrent runs under the limit
     per_minute: int | None  # maximum starts per minute under the limit
     requested_at: datetime  # for the run of a job, its scheduled time
+    rank: int = Tier.DEFAULT.rank  # of its tier
+    ticket: int | None = None  # identifies its place in the queue
     has_permit: bool = False  # a retry, which waits only for the rate
 
 
 def grant(
     waiting: Iterable[WaitingRun], live: Mapping[str, int], begun: Mapping[str, int], team: int | None
 ) -> list[WaitingRun]:
-    """Return the runs that may start: retries first, then the others in the order given.
+    """Return the runs that may start: retries first, then the others by tier, and in a tier in the order given.
 
     `live` counts concurrent runs by limit, `begun` the attempts of the last minute; `team` is the number of runs
     that the team's quota still allows. Once a run of a limit has to wait, all later ones of the same limit wait as
@@ -272,7 +274,7 @@ def grant(
     running, recent, blocked = Counter(live), Counter(begun), set()
     granted: list[WaitingRun] = []
     new_permits = 0
-    for run in sorted(waiting, key=lambda run: not run.has_permit):
+    for run in sorted(waiting, key=lambda run: (not run.has_permit, run.rank)):
         if not run.has_permit and team is not None and new_permits >= team:
             continue
         full = not run.has_permit and run.most is not None and running[run.limit_key] >= run.most
@@ -288,3 +290,18 @@ def grant(
         recent[run.limit_key] += 1
         granted.append(run)
     return granted
+
+
+def displace(
+    waiting: Sequence[WaitingRun],
+    holders: Sequence[WaitingRun],
+    live: Mapping[str, int],
+    begun: Mapping[str, int],
+    team: int | None,
+) -> list[WaitingRun]:
+    """Return the holders of permits that would not get them now, behind the waiting runs of higher tiers.
+
+    The holders have not begun. The counts are those of `grant`, without the holders.
+    """
+    kept = {run.key for run in grant([*holders, *waiting], live, begun, team)}
+    return [run for run in holders if run.key not in kept]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from functools import cached_property
 
 
 class RunStatus(StrEnum):
@@ -107,6 +108,11 @@ class Tier(StrEnum):
     CRITICAL = "critical"
     DEFAULT = "default"
     BATCH = "batch"
+
+    @cached_property
+    def rank(self) -> int:
+        """Position among the tiers, from 0 for the highest."""
+        return list(Tier).index(self)
 
 
 class GapReason(StrEnum):

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import cache
+from itertools import groupby
 from math import inf
 
 from tocsin.config.queues import parse_queue
@@ -17,11 +18,9 @@ from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import kinds_that
 from tocsin.store.attempts.overflow import Line
 
-TIER_RESERVE = 0.1  # part of the slots that is left to each higher tier
+TIER_RESERVE = 0.1  # part of the slots, and of a target's limit, that is left to each higher tier
 URGENT_RESERVE = 0.02
 SLOTS_PER_FREE_SLOT = 4  # that one target may have
-UNKNOWN_TARGET = "?"  # of a run that was admitted without reading its target
-_TIERS = tuple(Tier)  # the highest first
 _URGENT_KINDS = frozenset(kinds_that(lambda kind: kind.is_urgent))
 
 
@@ -32,13 +31,42 @@ class Slot:
     queue: str
     target: str
     has_thread: bool = False  # see ActivityAdmission
+    is_connected: bool = False  # see `Admission.set_limit`
+
+
+@dataclass(slots=True)
+class _Usage:
+    """Slots of one target."""
+
+    by_rank: list[int] = field(
+        default_factory=lambda: [0] * len(Tier)
+    )  # of a tier together with the lower ones
+    unconnected: int = 0
+
+
+_UNUSED = _Usage()
 
 
 @cache
-def _ranks(queue: str) -> tuple[int, ...]:
-    """Return the ranks of the higher tiers, and then the rank of the queue's own tier."""
+def rank_of(queue: str) -> int:
+    """Return the rank of a queue's tier."""
     tier = parse_queue(queue)[0]
-    return tuple(range(_TIERS.index(Tier(tier) if tier in _TIERS else Tier.DEFAULT) + 1))
+    return (Tier(tier) if tier in tuple(Tier) else Tier.DEFAULT).rank
+
+
+def _by_tier(lines: Iterable[Line]) -> list[deque[Line]]:
+    """Return the lines of each tier in their order, the highest tier first."""
+
+    def rank(line: Line) -> int:
+        return rank_of(line.queue)
+
+    return [deque(group) for _, group in groupby(sorted(lines, key=rank), rank)]
+
+
+def _shares(total: int, served_ranks: Collection[int]) -> list[int]:
+    """Return by rank how much of a total a tier may use together with the lower ones."""
+    reserve = int(total * TIER_RESERVE + 0.5)
+    return [total - reserve * sum(rank < tier.rank for rank in served_ranks) for tier in Tier]
 
 
 class Admission:
@@ -54,15 +82,13 @@ class Admission:
     ) -> None:
         """Leave slots to the higher tiers among `queues`. `max_per_target` is by kind of task."""
         self.slots = self._free = slots
-        ranks = {_ranks(queue)[-1] for queue in queues}
-        step, urgent = int(slots * TIER_RESERVE + 0.5), int(slots * URGENT_RESERVE + 0.5) * has_urgent_kinds
+        ranks = {rank_of(queue) for queue in queues}
+        urgent = int(slots * URGENT_RESERVE + 0.5) * has_urgent_kinds
         # By rank: slots that are free for this tier together with the lower ones.
-        self._tier_room = [
-            slots - max(step * sum(other < rank for other in ranks), urgent) for rank in range(len(_TIERS))
-        ]
-        self._max_per_target = max_per_target or {}
+        self._tier_room = [min(share, slots - urgent) for share in _shares(slots, ranks)]
+        self._target_limits = {kind: _shares(limit, ranks) for kind, limit in (max_per_target or {}).items()}
         self._lowered_limits: dict[str, int] = {}  # by target
-        self._held: dict[str, int] = {}  # by target
+        self._usage: dict[str, _Usage] = {}  # by target
         self._is_available = True
         self._returning: deque[asyncio.Future[None]] = deque()
         self._watchers: set[asyncio.Event] = set()
@@ -76,7 +102,7 @@ class Admission:
         """Return the number of slots that are free for the runs of this queue and kind."""
         room = self._free if self._is_available else 0
         if kind not in _URGENT_KINDS:
-            for rank in _ranks(queue):
+            for rank in range(rank_of(queue) + 1):
                 if self._tier_room[rank] < room:
                     room = self._tier_room[rank]
         return room if room > 0 else 0
@@ -85,26 +111,23 @@ class Admission:
         """Return whether a run of this line may begin."""
         queue, kind, target = line
         room = self.room(queue, kind)
-        if not room or not target or target == UNKNOWN_TARGET:
+        if not room or not target:
             return room > 0
-        held = self._held.get(target, 0) + self._held.get(UNKNOWN_TARGET, 0)
-        return (
-            held < SLOTS_PER_FREE_SLOT * room
-            and held < self._max_per_target.get(kind, inf)
-            and held < self._lowered_limits.get(target, inf)
-        )
-
-    def fits(self, count: int, queues: Collection[str]) -> bool:
-        """Return whether this many runs of these queues stay within all limits, whatever their targets are."""
-        held = max(self._held.values(), default=0) + self._held.get(UNKNOWN_TARGET, 0) + count
-        room = min(self.room(queue, "") for queue in queues) - count
-        limits = (*self._max_per_target.values(), *self._lowered_limits.values())
-        return held <= min((SLOTS_PER_FREE_SLOT * room, *limits))
+        usage = self._usage.get(target, _UNUSED)
+        if limits := self._target_limits.get(kind):
+            for rank in range(rank_of(queue) + 1):
+                if usage.by_rank[rank] >= limits[rank]:
+                    return False
+        has_share = usage.by_rank[0] < SLOTS_PER_FREE_SLOT * room
+        return has_share and usage.unconnected < self._lowered_limits.get(target, inf)
 
     def line_of(self, queue: str, kind: str, target: str) -> Line:
-        """Return the line for a refused run. Idle targets share a line, which limits the number of lines."""
-        waits_for_target = target in self._held or target in self._lowered_limits or self.room(queue, kind)
-        return Line(queue, kind, target if waits_for_target and target != UNKNOWN_TARGET else "")
+        """Return the line for a refused run, which has no room either.
+
+        While no slot is free, idle targets share a line, which limits the number of lines.
+        """
+        waits_for_target = target in self._usage or target in self._lowered_limits or self.room(queue, kind)
+        return Line(queue, kind, target if waits_for_target else "")
 
     def admit(self, line: Line) -> Slot | None:
         """Return a slot for a run of this line, or None if the run must wait."""
@@ -115,14 +138,15 @@ class Admission:
         return slot
 
     def plan(self, lines: Collection[Line], limit: int) -> dict[Line, int]:
-        """Return how many runs of each line could begin now, if the lines take turns."""
+        """Return how many runs of each line could begin now, if the lines of each tier take turns."""
         counts: dict[Line, int] = {}
-        turns, slots = deque(lines), list[Slot]()
-        while turns and len(slots) < limit:
-            if slot := self.admit(line := turns.popleft()):
-                slots.append(slot)
-                counts[line] = counts.get(line, 0) + 1
-                turns.append(line)
+        slots: list[Slot] = []
+        for turns in _by_tier(lines):
+            while turns and len(slots) < limit:
+                if slot := self.admit(line := turns.popleft()):
+                    slots.append(slot)
+                    counts[line] = counts.get(line, 0) + 1
+                    turns.append(line)
         for slot in slots:
             self._count(slot, -1)
         return counts
@@ -137,10 +161,19 @@ class Admission:
 
     def set_target(self, slot: Slot, target: str) -> None:
         """Count a slot for another target, or for none."""
-        self._count_target(slot.target, -1)
-        self._count_target(target, 1)
-        slot.target = target
-        self._notify()
+        if target != slot.target:
+            self._count_target(slot, -1)
+            slot.target = target
+            self._count_target(slot, 1)
+            self._notify()
+
+    def set_connected(self, slot: Slot) -> None:
+        """Record that an attempt has a connection to its target."""
+        if not slot.is_connected and slot.target:
+            slot.is_connected = True
+            self._usage[slot.target].unconnected -= 1
+            if slot.target in self._lowered_limits:
+                self._notify()
 
     def take_back(self, slot: Slot) -> None:
         """Count a released slot again, even if none is free. The attempt must then `wait_until_free`."""
@@ -158,7 +191,7 @@ class Admission:
         self._notify()
 
     def set_limit(self, target: str, limit: int | None) -> None:
-        """Lower the limit of a target that is in trouble; None restores it."""
+        """Limit the attempts of a target that have no connection yet; None removes the limit."""
         if limit is None:
             self._lowered_limits.pop(target, None)
         else:
@@ -175,13 +208,20 @@ class Admission:
 
     def _count(self, slot: Slot, change: int) -> None:
         self._free -= change
-        for rank in _ranks(slot.queue):
+        for rank in range(rank_of(slot.queue) + 1):
             self._tier_room[rank] -= change
-        self._count_target(slot.target, change)
+        self._count_target(slot, change)
 
-    def _count_target(self, target: str, change: int) -> None:
-        if target and (held := self._held.pop(target, 0) + change):
-            self._held[target] = held
+    def _count_target(self, slot: Slot, change: int) -> None:
+        if not slot.target:
+            return
+        usage = self._usage.get(slot.target) or self._usage.setdefault(slot.target, _Usage())
+        for rank in range(rank_of(slot.queue) + 1):
+            usage.by_rank[rank] += change
+        if not slot.is_connected:
+            usage.unconnected += change
+        if not usage.by_rank[0]:
+            del self._usage[slot.target]
 
 
 class ActivityAdmission(Admission):
@@ -197,9 +237,6 @@ class ActivityAdmission(Admission):
         if line.target and self._needs_thread(line.target) and not self._threads.has_room(line):
             return False
         return super().has_room(line)
-
-    def fits(self, count: int, queues: Collection[str]) -> bool:
-        return super().fits(count, queues) and self._threads.fits(count, queues)
 
     def set_target(self, slot: Slot, target: str) -> None:
         self._count_thread(slot, -1)

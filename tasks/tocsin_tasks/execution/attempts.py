@@ -95,6 +95,11 @@ class Attempt:
             slots.take_back(self)
         await slots.admission.wait_until_free()
 
+    def set_connected(self) -> None:
+        """Record that the attempt has a connection to its target; see `Admission.set_limit`."""
+        if self.slots is not None:
+            self.slots.admission.set_connected(self.slot)
+
     def stop(self, reason: Stop) -> None:
         """Stop the attempt; the first reason stays. An attempt that has ended is not changed."""
         if self.stopped is None and self.result is None:

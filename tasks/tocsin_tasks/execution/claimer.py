@@ -19,20 +19,24 @@ from itertools import islice, takewhile
 from math import inf
 
 from tocsin import clock
+from tocsin.config.queues import route_of
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
+from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW, admission_target
 from tocsin.security.callback_token import new_secrets
+from tocsin.store.attempts.overflow import Message
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
-from tocsin_tasks.execution.admission import UNKNOWN_TARGET
+from tocsin_tasks.execution.admission import rank_of
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
 from tocsin_tasks.execution.dispatcher import Dispatcher
 from tocsin_tasks.execution.inbox import Inbox
 from tocsin_tasks.execution.lines import Lines
 from tocsin_tasks.execution.outcome import within_total
+from tocsin_tasks.execution.pg_listener import Notification
 from tocsin_tasks.execution.run_store import REFRESH_SECONDS, RunStore
 from tocsin_tasks.execution.throttle import Throttle
 from tocsin_tasks.messages.acknowledgements import Verdict
@@ -42,7 +46,6 @@ logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims
 BACKLOG = 100  # messages
 STARTS_PER_ITERATION = 32  # of the event loop
-_UNREAD = ("", UNKNOWN_TARGET)
 
 
 class Claimer:
@@ -121,11 +124,11 @@ class Claimer:
         if await self._store.refresh_if_moving(d.key.partition for d in self._waiting):
             self._reroute()
             self.give_back(older_than=self._hold)
-        taken = await self._lines.take_stored(self._batch) if self._lines else []
+        if self._lines:
+            await self._lines.take_stored(self._batch)
         offered = list(
             islice((d for d in self._waiting if not self._store.is_moving(d.key.partition)), self._batch)
         )
-        await self._read_targets([*taken, *offered])
         batch = self._admit(offered)
         self._throttle.batch_size, self._lines_size = len(batch), self._lines.size
         if batch:
@@ -139,16 +142,6 @@ class Claimer:
         elif self._waiting and not offered:  # all messages belong to partitions that are being moved
             self._arrived.clear()
             await self._wait(REFRESH_SECONDS)
-
-    async def _read_targets(self, deliveries: Sequence[Delivery]) -> None:
-        """Read the missing targets, unless these runs are certain to be admitted."""
-        if not (unread := [delivery for delivery in deliveries if delivery.target in _UNREAD]):
-            return
-        count, queues = len(deliveries) + self._lines.size, {delivery.queue for delivery in deliveries}
-        is_certain = self._admission.fits(count, queues)
-        targets = {} if is_certain else await self._store.targets([delivery.key for delivery in unread])
-        for delivery in unread:
-            delivery.target = targets.get(delivery.key, UNKNOWN_TARGET)
 
     def _reroute(self) -> None:
         """Pass messages to the claimers of the shards that have their partitions now."""
@@ -179,17 +172,21 @@ class Claimer:
             logger.info("messages_returned messages=%d formerly=messages_given_back", len(returned))
 
     def _admit(self, offered: Sequence[Delivery]) -> dict[RunKey, Delivery]:
-        """Return the next admitted messages, one per run: first those that have waited, then the offered ones.
+        """Return the next admitted messages, one per run: by tier, and in a tier first those that have waited.
 
         Further messages of a run, and those of too many days, wait for the next round.
         """
-        # A claim whose response was lost may have been committed, so its repetition has the first turn.
+        # A message that has had a slot has the first turn: if the response was lost, its claim may be committed.
         repeated = list(takewhile(lambda delivery: delivery.slot is not None, offered))
         admitted = list(filter(self._lines.admit, repeated))
-        admitted += self._lines.admit_waiting(self._batch - len(admitted))
-        fresh = offered[len(repeated) :][: self._batch - len(admitted)]
-        admitted += filter(self._lines.admit, fresh)
-        self._waiting.remove([*repeated, *fresh])
+        handled = list(repeated)
+        for tier in Tier:
+            admitted += self._lines.admit_waiting(tier.rank, self._batch - len(admitted))
+            of_tier = (d for d in offered[len(repeated) :] if rank_of(d.queue) == tier.rank)
+            fresh = list(islice(of_tier, self._batch - len(admitted)))
+            admitted += filter(self._lines.admit, fresh)
+            handled += fresh
+        self._waiting.remove(handled)
         batch: dict[RunKey, Delivery] = {}
         postponed = [
             delivery for delivery in admitted if batch.setdefault(delivery.key, delivery) is not delivery
@@ -215,6 +212,7 @@ class Claimer:
                 [Lease(key=d.key, attempt=d.attempt, token=d.token) for d in deliveries],
                 owner=self._group.worker.worker_id,
                 lease=timedelta(seconds=self._lease_seconds),
+                routes=[route_of(delivery.queue, delivery.kind) for delivery in deliveries],
                 notified=[delivery.key for delivery in deliveries if delivery.notified],
                 available=sent - self._group.available_since,
                 of_workflows=self._group.kind in (WORKFLOW, ACTIVITY),
@@ -222,20 +220,54 @@ class Claimer:
         except Exception as error:
             await self._not_claimed(deliveries, error)
             return
-        moved = [d for d in deliveries if d.key not in claimed_runs and d.key.partition in moved_partitions]
+        unclaimed = [delivery for delivery in deliveries if delivery.key not in claimed_runs]
+        moved = [delivery for delivery in unclaimed if delivery.key.partition in moved_partitions]
+        outdated = [delivery for delivery in unclaimed if delivery.key.partition not in moved_partitions]
         self._counters.claimed += len(claimed_runs)
-        self._counters.not_claimed += len(deliveries) - len(claimed_runs) - len(moved)
+        self._counters.not_claimed += len(outdated)
         for delivery in deliveries:
             if delivery not in moved:
                 self._lines.acknowledge(delivery)
-                if delivery.key not in claimed_runs:
-                    self._admission.release(delivery.slot)
         is_starting = bool(self._unstarted)
         self._unstarted += [self._add_attempt(run, sent, batch[key]) for key, run in claimed_runs.items()]
         if not is_starting:
             self._start_attempts()
         if moved:
             await self._put_back(moved)
+        if outdated:
+            await self._forward(outdated)
+
+    async def _forward(self, outdated: Sequence[Delivery]) -> None:
+        """Free the slots of these messages, and replace the messages by the current ones; see `forwarding`.
+
+        After an error the sweep sends the runs again. So it does for workflows, most of whose starts arrive twice.
+        """
+        current: dict[RunKey, Message] = {}
+        try:
+            if self._group.kind not in (WORKFLOW, ACTIVITY):
+                current = await self._store.current_messages({d.key: d.attempt for d in outdated})
+        finally:
+            for delivery in outdated:
+                self._admission.release(delivery.slot)
+        elsewhere = []
+        for delivery in outdated:
+            if (message := current.get(delivery.key)) is None:
+                continue
+            queue, kind, _ = message.line
+            if route_of(queue, kind) != route_of(delivery.queue, delivery.kind):
+                elsewhere.append(message)
+                continue
+            successor = Delivery(
+                message=Notification.of(delivery.queue),
+                key=message.key,
+                attempt=message.attempt,
+                kind=kind,
+                target=message.hint,
+                slot=delivery.slot,
+            )
+            self._waiting.put_back([successor])
+        if elsewhere:
+            await self._store.add_overflow(elsewhere)
 
     def _add_attempt(self, claimed: Claimed, sent: float, delivery: Delivery) -> Attempt:
         """Add a claimed attempt to those in progress.
@@ -244,8 +276,7 @@ class Claimer:
         """
         claimed = within_total(claimed)
         lease = lease_seconds(claimed, self._lease_seconds)
-        if delivery.target in _UNREAD:
-            self._admission.set_target(delivery.slot, admission_target(claimed.task, claimed.job_name))
+        self._admission.set_target(delivery.slot, admission_target(claimed.task, claimed.job_name))
         attempt = Attempt(
             claimed=claimed,
             deadline=sent + claimed.timeout,

@@ -14,7 +14,7 @@ from math import inf
 from tocsin import clock
 from tocsin.ids import RunKey
 from tocsin.store.attempts.overflow import Line, Message
-from tocsin_tasks.execution.admission import Admission
+from tocsin_tasks.execution.admission import Admission, rank_of
 from tocsin_tasks.execution.pg_listener import Notification
 from tocsin_tasks.execution.run_store import RunStore
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
@@ -88,10 +88,10 @@ class Lines:
             runs.received.append(delivery)
         return delivery.slot is not None
 
-    def admit_waiting(self, limit: int) -> list[Delivery]:
-        """Return up to `limit` waiting runs with their slots; the lines take turns."""
+    def admit_waiting(self, rank: int, limit: int) -> list[Delivery]:
+        """Return up to `limit` waiting runs of one tier with their slots; the lines take turns."""
         admitted: list[Delivery] = []
-        turns = deque(self._lines)
+        turns = deque(line for line in self._lines if rank_of(line.queue) == rank)
         while turns and len(admitted) < limit:
             line = turns.popleft()
             if (runs := self._lines[line].in_memory()) and self._admission.has_room(line):
@@ -101,26 +101,21 @@ class Lines:
                 turns.append(line)
         return admitted
 
-    async def take_stored(self, limit: int) -> list[Delivery]:
-        """Take as many stored messages as can begin, and return those whose targets are unknown."""
+    async def take_stored(self, limit: int) -> None:
+        """Take as many stored messages as can begin."""
         counts = self._admission.plan(self._lines, limit)
         missing = {
             line: count - len(runs.taken)
             for line, count in counts.items()
             if (runs := self._lines[line]).has_stored and count > len(runs.taken)
         }
-        without_target = []
-        for line, key, attempt in await self._store.take_overflow(missing) if missing else ():
-            delivery = Delivery(
-                message=StoredMessage(line.queue, self), key=key, attempt=attempt, kind=line.kind,
-                target=line.target,
-            )  # fmt: skip
+        for line, key, attempt, hint in await self._store.take_overflow(missing) if missing else ():
+            message = StoredMessage(line.queue, self)
+            delivery = Delivery(message=message, key=key, attempt=attempt, kind=line.kind, target=hint)
             self._lines[line].taken.append(delivery)
             missing[line] -= 1
-            without_target += [] if line.target else [delivery]
         for line, count in missing.items():
             self._lines[line].has_stored = count == 0
-        return without_target
 
     def acknowledge(self, delivery: Delivery) -> None:
         """Acknowledge a message of the broker or of any shard's overflow."""
@@ -161,7 +156,7 @@ class Lines:
         ]
         if leaving:
             await self._store.add_overflow(
-                [Message(line, d.key, d.attempt) for line, held in leaving for d in held]
+                [Message(line, d.key, d.attempt, d.target) for line, held in leaving for d in held]
             )
         for line, held in leaving:
             self._lines[line].has_stored = True

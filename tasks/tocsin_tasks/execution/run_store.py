@@ -20,7 +20,7 @@ from tocsin import clock
 from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
-from tocsin.store.attempts import large_tasks, leases, overflow
+from tocsin.store.attempts import forwarding, large_tasks, leases, overflow
 from tocsin.store.attempts import results as attempt_results
 from tocsin.store.attempts.overflow import Line, Message
 from tocsin.store.attempts.records import Claimed, Lease, Result
@@ -58,6 +58,7 @@ class RunStore:
         *,
         owner: str,
         lease: timedelta,
+        routes: Sequence[str],
         notified: Sequence[RunKey],
         available: float,
         of_workflows: bool = False,
@@ -70,6 +71,7 @@ class RunStore:
                 requested,
                 owner=owner,
                 lease=lease,
+                routes=routes,
                 notified=notified,
                 available=available,
                 of_workflows=of_workflows,
@@ -78,9 +80,9 @@ class RunStore:
 
         return await self._run(statement)
 
-    async def targets(self, keys: Sequence[RunKey]) -> dict[RunKey, str]:
-        """Return the targets of these runs."""
-        return await self._run(lambda conn: overflow.targets(conn, keys))
+    async def current_messages(self, attempts: dict[RunKey, int]) -> dict[RunKey, Message]:
+        """Return the messages that take the place of those for these unclaimed attempts."""
+        return await self._run(lambda conn: forwarding.current_messages(conn, attempts))
 
     async def add_overflow(self, messages: Sequence[Message]) -> None:
         """Store messages whose runs must wait."""

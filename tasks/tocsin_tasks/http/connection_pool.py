@@ -57,6 +57,7 @@ class ConnectionPool:
         head_only: bool,
         is_repeatable: bool = True,
         opening: Callable[[Origin], AbstractAsyncContextManager[None]] = lambda _: nullcontext(),
+        on_connected: Callable[[], None] = lambda: None,
     ) -> None:
         """Send a request on an idle connection of the origin, or on a new one.
 
@@ -69,6 +70,7 @@ class ConnectionPool:
             connection = self._take(origin, KEEPALIVE_SECONDS if is_repeatable else RECENT_SECONDS)
             if connection is not None:
                 sent_at = clock.monotonic()
+                on_connected()
                 try:
                     await connection.call(request, response, head_only=head_only)
                 except ResponseError as error:
@@ -78,6 +80,7 @@ class ConnectionPool:
             if connection is None:
                 async with opening(origin):
                     connection = await self._network.connect(Connection, origin)
+                on_connected()
                 await connection.call(request, response, head_only=head_only)
             self._put_back(origin, connection, _idle_seconds(connection.keep_alive))
         finally:

@@ -1,13 +1,16 @@
 """Circuit breaker for each origin: a host that accepts no connections costs few attempts and few slots.
 
 The breaker counts connections that are being opened, since a host that responds, however slowly or badly, accepts
-connections. It reports a limit of runs to the admission, so runs wait for the host before their attempts begin.
+connections. It reports a limit of runs without a connection to the admission, so runs wait for the host before their
+attempts begin.
 
 - closed: connections open concurrently up to the allowance, which starts at FIRST and doubles with each success.
-- open: TRIPS connections in a row have failed. No call is made during a pause.
-- half open: after the pause one call is made. Success closes the breaker, failure begins the next pause.
+- open: TRIPS connections in a row have failed. One trial call is made after each of the PAUSES, however the earlier
+  calls go.
 - down: the last of the PAUSES has not helped. All runs make their calls, and fail by their retry policy.
+- silent: connections hang. FIRST of them may be in progress, and each of the longest pauses adds a trial call.
 
+A new connection or any response closes the breaker.
 A run that was already admitted waits up to WAIT_SECONDS for its turn, and is then returned without an attempt.
 
 Weakness: each worker learns the state of a host for itself.
@@ -42,22 +45,40 @@ class _Host:
     opening: int = 0
     allowance: int = FIRST
     failures: int = 0  # in a row
-    pauses: int = 0  # since the last success
+    pauses: int = 0  # begun since the last success
     pause: asyncio.TimerHandle | None = None
+    has_trial: bool = False
     is_silent: bool = False  # a call has waited in vain, and no connection has succeeded since
     waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
 
     @property
+    def is_open(self) -> bool:
+        return 0 < self.pauses <= len(PAUSES)
+
+    @property
     def limit(self) -> int | None:
-        """Number of runs that may be in progress; None for any."""
-        if 0 < self.pauses <= len(PAUSES):
-            return 0 if self.pause else 1
-        return FIRST if self.is_silent and self.opening else None
+        """Number of runs that may be without a connection; None for any."""
+        if self.is_open:
+            return self.opening + self.has_trial
+        return max(FIRST, self.opening + self.has_trial) if self.is_silent and self.opening else None
 
     @property
     def free(self) -> int:
         """Number of connections that may be opened now."""
         return (self.allowance if self.limit is None else self.limit) - self.opening
+
+    def begin(self) -> None:
+        """Count a connection that is being opened."""
+        self.opening += 1
+        self.has_trial = False
+
+    def close(self) -> None:
+        """Close the breaker."""
+        if self.pause is not None:
+            self.pause.cancel()
+        self.pause = None
+        self.failures = self.pauses = 0
+        self.has_trial = self.is_silent = False
 
 
 class HostBreaker:
@@ -79,7 +100,7 @@ class HostBreaker:
         host = self._hosts.get(origin) or self._hosts.setdefault(origin, _Host())
         host.targets.add(target)
         if host.free > 0 and not host.waiting:
-            host.opening += 1
+            host.begin()
         else:
             await self._wait(origin, host, min(WAIT_SECONDS, (deadline - clock.monotonic()) / 2))
         try:
@@ -88,6 +109,12 @@ class HostBreaker:
             self._ended(origin, host, failed=True)
             raise
         self._ended(origin, host, failed=False)
+
+    def responded(self, origin: Origin) -> None:
+        """Close the breaker of an origin that has sent a response, also on an old connection."""
+        if (host := self._hosts.get(origin)) and (host.failures or host.is_silent):
+            host.close()
+            self._update(origin, host)
 
     async def _wait(self, origin: Origin, host: _Host, seconds: float) -> None:
         """Wait until this caller is counted among those that open a connection."""
@@ -112,29 +139,32 @@ class HostBreaker:
         if failed:
             host.failures += 1
             host.allowance = FIRST
-            if host.failures >= TRIPS and host.pause is None:
-                if host.pauses < len(PAUSES):
-                    loop = asyncio.get_running_loop()
-                    host.pause = loop.call_later(PAUSES[host.pauses], self._end_pause, origin, host)
-                host.pauses += 1
+            if host.failures >= TRIPS and not host.pauses:
+                host.pauses = 1
         else:
-            if host.pause is not None:
-                host.pause.cancel()
-            host.failures, host.pauses, host.pause, host.is_silent = 0, 0, None, False
+            host.close()
             host.allowance = min(2 * host.allowance, 1 << 20)
         self._update(origin, host)
 
     def _end_pause(self, origin: Origin, host: _Host) -> None:
         host.pause = None
+        if host.has_trial and not host.opening:  # no run has needed the host, so its state is unknown
+            host.close()
+        else:
+            host.pauses += host.is_open
+            host.has_trial = True
         self._update(origin, host)
 
     def _update(self, origin: Origin, host: _Host) -> None:
-        """Let waiting callers connect, report the limit, and forget an idle host."""
+        """Let waiting callers connect, begin the next pause, report the limit, and forget an idle host."""
         while host.waiting and host.free > 0:
             turn = host.waiting.popleft()
             if not turn.done():
-                host.opening += 1
+                host.begin()
                 turn.set_result(None)
+        if host.pause is None and host.limit is not None:
+            seconds = PAUSES[host.pauses - 1] if host.is_open else PAUSES[-1]
+            host.pause = asyncio.get_running_loop().call_later(seconds, self._end_pause, origin, host)
         is_idle = not (host.opening or host.waiting or host.pause)
         if is_forgotten := is_idle and (not host.failures or len(self._hosts) > MAX_IDLE_ORIGINS):
             self._hosts.pop(origin, None)

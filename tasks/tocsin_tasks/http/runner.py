@@ -216,7 +216,9 @@ class HttpRunner(Runner):
                 head_only=hop.method == "HEAD",
                 is_repeatable=_is_repeatable(attempt.claimed),
                 opening=opening,
+                on_connected=attempt.set_connected,
             )
+            self._breaker.responded(origin)
             hop, redirects_left = response.next, redirects_left - 1
 
     def _opening(self, attempt: Attempt, origin: Origin) -> AbstractAsyncContextManager[None]:

@@ -34,10 +34,12 @@ Take = Callable[[int, bytes, bytes, bytes], bool]  # channel, arguments of basic
 class DirectMessage:
     """Message with the part of kombu's interface that the worker uses."""
 
-    __slots__ = ("_tag", "channel", "delivery_info")
+    __slots__ = ("_tag", "body", "channel", "delivery_info")
+    content_type = "application/json"
 
-    def __init__(self, channel: Any, tag: int, delivery_info: dict[str, str]) -> None:
+    def __init__(self, channel: Any, tag: int, delivery_info: dict[str, str], body: bytes = b"") -> None:
         self.channel, self._tag, self.delivery_info = channel, tag, delivery_info
+        self.body = body
 
     def ack(self, multiple: bool = False) -> None:
         """Send basic.ack."""

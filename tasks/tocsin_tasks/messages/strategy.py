@@ -1,6 +1,7 @@
 """Convert Celery messages to deliveries in the `Task.Strategy` hook, which bypasses Celery's request and pool.
 
-The arguments of a message are a run and its attempt: `[run_id, attempt]`. The keyword `more` can list further pairs.
+The arguments of a message are a run and its attempt: `[run_id, attempt]`. The keyword `more` can list further pairs,
+and `targets` has a hint for each run.
 They are parsed with the standard JSON parser, because kombu's parser converts some dictionaries to objects. A message
 that cannot be read is rejected without requeue, logged, counted and stored for operators; if its run exists, the
 sweep publishes it again.
@@ -20,14 +21,14 @@ import logging
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from typing import Any
 from uuid import UUID
-
-import msgspec
 
 from tocsin import clock
 from tocsin.config.queues import TASK_PREFIX
 from tocsin.ids import RunKey, parse_run_id
+from tocsin.model.tasks.task_kinds import MAX_TARGET_CHARS
 from tocsin.security.callback_token import lease_token
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
@@ -37,7 +38,6 @@ from tocsin_tasks.messages.frames import DirectMessage, Take
 BODY_BYTES = 65_536  # messages of tocsin have about 100
 ATTEMPTS = 1_000_000  # highest valid attempt number
 logger = logging.getLogger(__name__)
-_BODY = re.compile(rb'\[\["run_([0-9a-f]{32})([0-9a-f]{14})", ?([1-9][0-9]{0,5})\], ?\{\}')
 # The entry of the header table: name, type, length, then the task's name.
 _TASK = re.compile(rb"\x04taskS\0\0\0(.)" + re.escape(TASK_PREFIX.encode()) + rb"([a-z]+)", re.DOTALL)
 # The flags say that content type, content encoding and headers are there.
@@ -52,7 +52,7 @@ class Delivery:
     key: RunKey
     attempt: int
     kind: str = ""  # of the task
-    target: str = ""  # for admission; empty until it is read
+    target: str = ""  # hint for the admission, which the claim corrects; empty if the message has none
     slot: Any = None  # the `Slot` of its last admission
     notified: bool = False  # by PostgreSQL (`execution/pg_listener.py`), maybe before a node has sent it
     secret: bytes = b""
@@ -93,21 +93,24 @@ def read(message: Any, kind: str = "") -> list[Delivery]:
         return []
     try:
         match json.loads(body):
-            case [first, {"more": [_, *_] as more}, *_]:
-                pairs, message = [first, *more], Bundle(message, 1 + len(more))
-            case [first, *_]:
-                pairs = [first]
+            case [first, dict(keywords), *_]:
+                more, targets = keywords.get("more", []), keywords.get("targets", [])
             case _:
                 return []
     except (ValueError, RecursionError):
         return []
+    if not (isinstance(more, list) and isinstance(targets, list)):
+        return []
+    if more:
+        message = Bundle(message, 1 + len(more))
     deliveries = []
-    for pair in pairs:
-        match pair:
-            case [str(text), int(attempt)] if (
+    for pair, target in zip_longest([first, *more], targets, fillvalue=""):
+        match pair, target:
+            case [str(text), int(attempt)], str() if (
                 1 <= attempt <= ATTEMPTS and attempt is not True and (key := parse_run_id(text))
             ):
-                deliveries.append(Delivery(message=message, key=key, attempt=attempt, kind=kind))
+                hint = target[:MAX_TARGET_CHARS] if target.isprintable() else ""
+                deliveries.append(Delivery(message=message, key=key, attempt=attempt, kind=kind, target=hint))
             case _:
                 return []
     return deliveries
@@ -151,8 +154,8 @@ def frame_handler(channel: Any, submit: Submit, kinds: frozenset[str]) -> Take:
     info_by_route: dict[bytes, dict[str, str]] = {}
 
     def take(number: int, arguments: bytes, header: bytes, body: bytes) -> bool:
-        run, task = _BODY.match(body), _TASK.search(header)
-        if number != channel.channel_id or run is None or task is None or _JSON.match(header) is None:
+        task = _TASK.search(header)
+        if number != channel.channel_id or task is None or _JSON.match(header) is None:
             return False
         kind = task[2].decode()
         if kind not in kinds or task[1][0] != len(TASK_PREFIX) + len(kind):
@@ -163,9 +166,9 @@ def frame_handler(channel: Any, submit: Submit, kinds: frozenset[str]) -> Take:
         route = arguments[tag_at + 9 :]
         if (info := info_by_route.get(route)) is None:
             info = info_by_route[route] = {"routing_key": route[route[0] + 2 :].decode()}
-        message = DirectMessage(channel, int.from_bytes(arguments[tag_at : tag_at + 8], "big"), info)
-        key = RunKey(msgspec.convert(run[1].decode(), UUID), int(run[2], 16))
-        submit(message, [Delivery(message=message, key=key, attempt=int(run[3]), kind=kind)])
-        return True
+        message = DirectMessage(channel, int.from_bytes(arguments[tag_at : tag_at + 8], "big"), info, body)
+        if deliveries := read(message, kind):
+            submit(message, deliveries)
+        return bool(deliveries)
 
     return take

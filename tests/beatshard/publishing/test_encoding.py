@@ -16,6 +16,7 @@ from uuid import UUID
 import pytest
 from celery import Celery
 from kombu import Connection, Message, Producer, Queue
+from msgspec.structs import replace
 
 from beatshard.publishing.encoding import body, frames, headers
 from beatshard.publishing.kombu_publisher import KombuPublisher
@@ -40,7 +41,14 @@ OWN = {"origin", "reply_to"}
 def a_run(name: str = "nightly-close", attempt: int = 2, tier: Tier = Tier.DEFAULT) -> QueuedRun:
     at = to_micros(datetime(2026, 3, 29, 1, 30, tzinfo=UTC))
     return QueuedRun(
-        partition=87, job_id=JOB, scheduled_us=at, attempt=attempt, tier=tier, task_kind="http", job_name=name
+        partition=87,
+        job_id=JOB,
+        scheduled_us=at,
+        attempt=attempt,
+        tier=tier,
+        task_kind="http",
+        job_name=name,
+        target="shop.example.com",
     )
 
 
@@ -76,11 +84,12 @@ def send_by_celery(url: str, run: QueuedRun) -> None:
     app.conf.task_default_queue = QUEUES[Tier.DEFAULT]
 
     @app.task(name=task_name(run.task_kind), shared=False)
-    def task(run_id: str, attempt: int) -> None:
+    def task(run_id: str, attempt: int, targets: list[str]) -> None:
         """Do nothing: only the task's name is sent."""
 
     task.apply_async(
         args=[run.run_id, run.attempt],
+        kwargs={"targets": [run.target]},
         task_id=run.run_id,
         queue=QUEUES[run.tier],
         kwargsrepr=repr({"job": run.job_name, "run": run.run_id, "attempt": run.attempt}),
@@ -93,6 +102,12 @@ def fetch(url: str, tier: Tier = Tier.DEFAULT) -> Message:
     queue = Queue(QUEUES[tier], durable=True, queue_arguments=queue_arguments(url))
     with Connection(url) as connection, connection.SimpleQueue(queue, no_ack=True) as simple:
         return simple.get(timeout=PATIENCE)
+
+
+def test_body_larger_than_the_smallest_frame_arrives_whole(broker_url: str) -> None:
+    run = replace(a_run(), target="時" * 1000)
+    publish(broker_url, run)
+    assert json.loads(fetch(broker_url).body) == body(run)
 
 
 @pytest.mark.parametrize("name", ["nightly-close", 'it\'s "quoted" – naïve 時刻 {}'])
@@ -158,7 +173,7 @@ app.conf.task_queues = [Queue({queue!r}, Exchange(""), routing_key={queue!r}, qu
 app.conf.worker_hijack_root_logger = False
 
 @app.task(name="tocsin.run.http", bind=True)
-def run(self, run_id, attempt):
+def run(self, run_id, attempt, targets):
     request = self.request
     seen = [request.id == run_id, attempt, request.kwargsrepr, request.retries, request.eta]
     print("RAN " + " ".join(map(str, seen)), flush=True)

@@ -96,6 +96,7 @@ class MemoryStore:
         *,
         owner: str,
         lease: timedelta,
+        routes: Sequence[str],
         notified: Sequence[RunKey],
         available: float,
         of_workflows: bool,
@@ -115,9 +116,8 @@ class MemoryStore:
                 )  # fmt: skip
         return claimed, self._away(requested, claimed)
 
-    async def targets(self, keys: Sequence[RunKey]) -> dict[RunKey, str]:
-        self._database.answer()
-        return {key: self._database.runs[key].target for key in keys if key in self._database.runs}
+    async def current_messages(self, attempts: Mapping[RunKey, int]) -> dict[RunKey, Message]:
+        return {}
 
     async def add_overflow(self, messages: Sequence[Message]) -> None:
         self._database.answer()
@@ -245,7 +245,13 @@ class Scene:
         message = self.consumer.message(self._tag)
         message.delivery_info = {"routing_key": "tocsin.default"}
         self.path.claimer.add(
-            Delivery(message=message, key=run.key, attempt=run.attempt, arrived=monotonic() - ago)
+            Delivery(
+                message=message,
+                key=run.key,
+                attempt=run.attempt,
+                target=run.target,
+                arrived=monotonic() - ago,
+            )
         )
         return self._tag
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 
 import pytest
 
@@ -13,7 +12,7 @@ from tocsin.config.settings import Settings
 from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import OWN_QUEUES, TASK_KINDS
 from tocsin.store.attempts.overflow import Line
-from tocsin_tasks.execution.admission import UNKNOWN_TARGET, ActivityAdmission, Admission
+from tocsin_tasks.execution.admission import ActivityAdmission, Admission
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempts
 
 QUEUES = consumed(Tier, ["default"], 1)
@@ -62,25 +61,31 @@ def test_other_kinds_leave_room_for_other_targets_and_for_critical_runs(kind):
     assert admission.admit(line("urgent", "critical", kind))
 
 
-def test_limit_per_host_counts_runs_whose_targets_are_not_known_yet():
+def test_claim_corrects_the_target_that_a_message_has_named():
     admission = Admission(500, QUEUES, max_per_target={"http": 20})
-    assert (admission.fits(20, QUEUES[:1]), admission.fits(21, QUEUES[:1])) == (True, False)
-    slots = [admission.admit(line(UNKNOWN_TARGET)) for _ in range(15)]
-    assert fill(admission, line("a")) == [5]
+    slots = [admission.admit(line(hint, "critical")) for hint in ["", "a"] * 8]
     for slot in slots:
         admission.set_target(slot, "b")
-    assert fill(admission, line("a"), line("b"), line("tasks", kind="celery"))[:2] == [15, 5]
+    assert fill(admission, line("a", "critical"), line("b", "critical")) == [20, 4]
 
 
-def test_runs_that_fit_are_admitted_whatever_their_targets_are():
-    chance = random.Random(1)
-    for _ in range(300):
-        admission = Admission(chance.choice([6, 32, 500]), QUEUES)
-        for _ in range(chance.randrange(admission.slots)):
-            admission.admit(line(chance.choice("aab"), chance.choice(list(Tier))))
-        lines = [line(chance.choice("aac"), chance.choice(list(Tier))) for _ in range(chance.randint(1, 60))]
-        if admission.fits(len(lines), {each.queue for each in lines}):
-            assert all(map(admission.admit, lines))
+def test_limit_per_host_has_a_reserve_for_each_higher_tier():
+    admission = Admission(2000, QUEUES, max_per_target={"http": 500})
+    assert fill(admission, *(line("a", tier) for tier in reversed(Tier))) == [400, 50, 50]
+
+
+def test_free_slot_goes_to_the_highest_tier():
+    lines = [line("a", "batch"), line("a"), line("b"), line("a", "critical")]
+    assert Admission(4, max_per_target={"http": 2}).plan(lines, 100) == {lines[3]: 2, lines[2]: 2}
+
+
+def test_lowered_limit_does_not_count_attempts_with_a_connection():
+    admission = Admission(500, QUEUES)
+    admission.set_connected(long_call := admission.admit(line("a")))
+    admission.set_limit("a", 1)
+    assert fill(admission, line("a")) == [1]
+    admission.release(long_call)
+    assert fill(admission, line("a")) == [0]
 
 
 def test_attempt_that_has_lent_its_slot_continues_only_with_a_free_one():
@@ -116,7 +121,7 @@ def test_number_of_attempts_without_a_slot_is_bounded():
 def test_only_async_activities_get_more_slots_and_only_by_default(chosen, counts):
     settings = Settings(**chosen)
     admission = ActivityAdmission(settings.activity_slots, settings.workflow_slots, QUEUES, "ask".__ne__)
-    slot = admission.admit(line(UNKNOWN_TARGET, kind="activity"))
+    slot = admission.admit(line("", kind="activity"))
     admission.set_target(slot, "ask")
     admission.release(slot)
     assert fill(admission, *(line(name, kind="activity") for name in ("render", "resize", "ask"))) == counts

@@ -29,10 +29,20 @@ async def fail(breaker: HostBreaker, times: int) -> None:
                 raise ConnectionRefusedError
 
 
-@pytest.mark.parametrize("recovers", [True, False])
-def test_breaker_admits_single_runs_until_the_host_is_back_or_down(monkeypatch, recovers: bool) -> None:
-    monkeypatch.setattr(host_breaker, "PAUSES", (0.01, 0.01))
+def end_pause(breaker: HostBreaker) -> None:
+    """Let the current pause end now."""
+    host = breaker._hosts[DEAD]
+    host.pause.cancel()
+    breaker._end_pause(DEAD, host)
 
+
+@pytest.fixture
+def long_pauses(monkeypatch):
+    monkeypatch.setattr(host_breaker, "PAUSES", (3600.0,) * 3)
+
+
+@pytest.mark.parametrize("ending", ["connection", "response", "down"])
+def test_breaker_admits_single_runs_until_the_host_is_back_or_down(long_pauses, ending: str) -> None:
     async def main() -> None:
         breaker = HostBreaker((limits := {}).__setitem__)
         await fail(breaker, TRIPS - 1)
@@ -40,13 +50,46 @@ def test_breaker_admits_single_runs_until_the_host_is_back_or_down(monkeypatch, 
         for _ in range(2):
             await fail(breaker, 1)
             assert (breaker.down(), limits) == (["dead:80"], {"dead": 0})
-            await until(lambda: limits == {"dead": 1})
-        if recovers:
+            end_pause(breaker)
+            assert limits == {"dead": 1}
+        if ending == "connection":
             async with breaker.opening(DEAD, "dead", inf):
                 pass
+        elif ending == "response":
+            breaker.responded(DEAD)
         else:
-            await fail(breaker, 3)
-        assert (breaker.down(), limits) == ([] if recovers else ["dead:80"], {"dead": None})
+            await fail(breaker, 1)
+            end_pause(breaker)
+            await fail(breaker, 2 * TRIPS)
+        assert (breaker.down(), limits) == (["dead:80"] if ending == "down" else [], {"dead": None})
+
+    asyncio.run(main())
+
+
+def test_trial_call_that_hangs_holds_back_neither_the_next_one_nor_the_end(long_pauses) -> None:
+    async def main() -> None:
+        breaker = HostBreaker((limits := {}).__setitem__)
+        await fail(breaker, TRIPS)
+        end_pause(breaker)
+        async with breaker.opening(DEAD, "dead", inf):
+            end_pause(breaker)
+            assert limits == {"dead": 2}
+            await fail(breaker, 1)
+            end_pause(breaker)
+            assert limits == {"dead": None}
+
+    asyncio.run(main())
+
+
+def test_breaker_that_no_run_needs_protects_the_runs_of_the_next_outage(monkeypatch) -> None:
+    monkeypatch.setattr(host_breaker, "PAUSES", (0.01,) * 3)
+
+    async def main() -> None:
+        breaker = HostBreaker((limits := {}).__setitem__)
+        await fail(breaker, TRIPS)
+        await until(lambda: limits == {"dead": None})
+        await fail(breaker, TRIPS)
+        assert limits == {"dead": 0}
 
     asyncio.run(main())
 
@@ -69,7 +112,7 @@ def test_run_that_meets_an_open_breaker_is_returned_without_an_attempt(monkeypat
     assert (returned.ending, returned.has_started, limits) == (Ending.PASS_ON, False, {host: 0})
 
 
-def test_connections_that_hang_hold_up_no_more_than_the_allowance(monkeypatch) -> None:
+def test_connections_that_hang_hold_up_no_more_than_the_allowance(monkeypatch, long_pauses) -> None:
     monkeypatch.setattr(host_breaker, "WAIT_SECONDS", 0.01)
 
     async def main() -> None:
@@ -82,6 +125,8 @@ def test_connections_that_hang_hold_up_no_more_than_the_allowance(monkeypatch) -
         tasks = [asyncio.create_task(hang()) for _ in range(FIRST + 10)]
         errors = await asyncio.gather(*tasks[FIRST:], return_exceptions=True)
         assert ({type(error) for error in errors}, limits) == ({HostUnavailableError}, {"dead": FIRST})
+        end_pause(breaker)
+        assert limits == {"dead": FIRST + 1}
         assert all(task.cancel() for task in tasks[:FIRST])
         await asyncio.gather(*tasks, return_exceptions=True)
 

@@ -18,7 +18,10 @@ from tocsin_tasks.messages.strategy import read
 
 def runs_of(count, kind="http", tier="default"):
     fields = {"partition": 0, "scheduled_us": 1, "tier": tier, "task_kind": kind, "job_name": "x" * 200}
-    return [QueuedRun(job_id=uuid4(), attempt=number + 1, **fields) for number in range(count)]
+    return [
+        QueuedRun(job_id=uuid4(), attempt=number + 1, target=f"host-{number}", **fields)
+        for number in range(count)
+    ]
 
 
 def message_with(content, queue="default"):
@@ -60,8 +63,8 @@ def test_queues_and_kinds_share_no_message():
 def test_worker_reads_all_runs_of_the_largest_message():
     first, *more = runs = runs_of(MAX_RUNS)
     deliveries = read(message_with(body(*runs)), "http")
-    assert [(d.key, d.attempt, d.kind) for d in deliveries] == [
-        (run.key, run.attempt, "http") for run in runs
+    assert [(d.key, d.attempt, d.kind, d.target) for d in deliveries] == [
+        (run.key, run.attempt, "http", run.target) for run in runs
     ]
     encoded = frames(first, "default", 1, more)
     assert json.dumps(body(*runs)).encode() in encoded
@@ -73,6 +76,16 @@ def test_worker_reads_all_runs_of_the_largest_message():
 )
 def test_message_with_an_invalid_run_is_unreadable(pair):
     assert read(message_with([[runs_of(1)[0].run_id, 1], {"more": [pair]}])) == []
+
+
+def test_message_of_the_previous_release_has_no_hints():
+    first, second = ([run.run_id, 1] for run in runs_of(2))
+    assert [delivery.target for delivery in read(message_with([first, {"more": [second]}]))] == ["", ""]
+
+
+@pytest.mark.parametrize("targets", ["host", [1], ["a", "b"]])
+def test_message_with_invalid_hints_is_unreadable(targets):
+    assert read(message_with([[runs_of(1)[0].run_id, 1], {"targets": targets}])) == []
 
 
 @pytest.mark.parametrize("second", [Verdict.ACK, Verdict.REQUEUE])

@@ -22,7 +22,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.attempts import exhausted, overdue, task_patches, task_times, workflow_facts
 from tocsin.store.attempts.claimed_rows import begun_task, claimed_of, job_task
 from tocsin.store.attempts.records import Claimed, Lease
-from tocsin.store.shards.arrays import array, key_arguments
+from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.async_connections import (
     GENERIC_PLANS,
     Connection,
@@ -58,19 +58,21 @@ async def claim(
     *,
     owner: str,
     lease: timedelta,
+    routes: Sequence[str] = (),
     notified: Sequence[RunKey] = (),
     available: float = inf,
     of_workflows: bool = False,
 ) -> dict[RunKey, Claimed]:
     """Claim these attempts if their runs are queued at that attempt.
 
-    `requested` may contain each run only once. Runs in `notified` are new workflows that PostgreSQL has announced,
+    `requested` may contain each run only once. `routes` are those of their messages (`queues.route_of`).
+    Runs in `notified` are new workflows that PostgreSQL has announced,
     possibly before a node has sent them. A batch of only such runs commits asynchronously, because a claim that is
     lost in a crash only repeats a workflow task. Any later commit makes the claim durable, so it is durable before an
     unrepeatable activity starts. `available` is the number of seconds for which the worker has been available.
     `of_workflows`: the runs are probably workflows or activities; see `workflow_facts`.
     """
-    arguments = {**lease_arguments(requested), "owner": owner, "lease": lease}
+    arguments = {**lease_arguments(requested), "owner": owner, "lease": lease, "routes": text_array(routes)}
     days = days_of(requested)
     # One round trip: the statements of a pipeline are one transaction.
     async with session_settings(conn), conn.pipeline() if notified else nullcontext():

@@ -48,7 +48,7 @@ WHERE ON_DAYS(r.scheduled_at) AND r.origin = 'schedule'
 """
 # Index: runs_pkey. Cost: three probes per run. Returns how long the outage has lasted at least, and whether the job
 # has a newer run. The evidence is the job's last run from `back` seconds before the outage's end, if that run still
-# waited when this one was created. Not `fired_at`, which changes when a run is sent again.
+# waited when this one was created. Not `fired_at`, which changes when a run is queued again.
 _OUTAGES = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() - %(available)s * interval '1 second' AS available_at)
 SELECT k.n, least(o.waited_until, c.available_at) - o.created_at, EXISTS (

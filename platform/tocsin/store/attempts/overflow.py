@@ -12,35 +12,22 @@ from typing import Any, NamedTuple
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.store.run_sql.targets import ADMISSION_TARGET_SQL
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.async_connections import Connection, session_settings
-from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.shards.wakeups import OVERFLOW_CHANNEL, announce
 
 TAKEN_SECONDS = 3  # a row that appears again too early only costs a claim
 
-# Index: runs_pkey of the scheduled days, jobs_pkey. Cost: two probes per run.
-TARGETS = f"""
-SELECT k.n, {ADMISSION_TARGET_SQL}
-FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
-     WITH ORDINALITY AS k (partition_id, job_id, scheduled_at, n)
-CROSS JOIN LATERAL (
-    SELECT r.task_kind, r.own FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id
-      AND r.scheduled_at = k.scheduled_at AND ON_DAYS(r.scheduled_at) LIMIT 1) r
-CROSS JOIN LATERAL (
-    SELECT j.name, j.definition FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
-"""
-
 # Index: overflow_pkey, in key order. A second message of an attempt keeps the place of the first one.
 ADD = """
-INSERT INTO overflow AS o (job_id, scheduled_at, attempt, queue, task_kind, target, added_at)
+INSERT INTO overflow AS o (job_id, scheduled_at, attempt, queue, task_kind, target, hint, added_at)
 SELECT k.*, statement_timestamp()
 FROM unnest(%(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[], %(queues)s::text[],
-            %(kinds)s::text[], %(targets)s::text[]) AS k ORDER BY 1, 2
+            %(kinds)s::text[], %(targets)s::text[], %(hints)s::text[]) AS k ORDER BY 1, 2
 ON CONFLICT (job_id, scheduled_at) DO UPDATE
 SET attempt = excluded.attempt, queue = excluded.queue, task_kind = excluded.task_kind, target = excluded.target,
-    added_at = CASE WHEN o.attempt = excluded.attempt THEN o.added_at ELSE excluded.added_at END, taken_until = NULL
+    hint = excluded.hint, taken_until = NULL,
+    added_at = CASE WHEN o.attempt = excluded.attempt THEN o.added_at ELSE excluded.added_at END
 WHERE o.attempt <= excluded.attempt
 """
 
@@ -71,7 +58,7 @@ WITH first AS MATERIALIZED (
 )
 UPDATE overflow o SET taken_until = statement_timestamp() + interval '{TAKEN_SECONDS} s'
 FROM first f WHERE o.ctid = f.row
-RETURNING f.n, o.job_id, o.scheduled_at, o.attempt
+RETURNING f.n, o.job_id, o.scheduled_at, o.attempt, coalesce(o.hint, o.target)
 """
 
 # Index: overflow_pkey. A row that is no longer taken has been added again.
@@ -98,16 +85,7 @@ class Message(NamedTuple):
     line: Line
     key: RunKey
     attempt: int
-
-
-async def targets(conn: Connection, keys: Sequence[RunKey]) -> dict[RunKey, str]:
-    """Return the targets of these runs; missing runs are left out."""
-    by_key: dict[RunKey, str] = {}
-    for group in groups(keys, lambda key: key):
-        async with session_settings(conn):
-            cursor = await conn.execute(Days.of_keys(group).bind(TARGETS), key_arguments(group))
-        by_key |= {group[n - 1]: target for n, target in await cursor.fetchall()}
-    return by_key
+    hint: str = ""  # the target of the run, also in a line without one
 
 
 async def add(conn: Connection, messages: Sequence[Message]) -> None:
@@ -116,6 +94,7 @@ async def add(conn: Connection, messages: Sequence[Message]) -> None:
     lines = [message.line for message in newest.values()]
     arguments = key_arguments(list(newest)) | {"attempts": array([m.attempt for m in newest.values()])}
     arguments |= zip(("queues", "kinds", "targets"), _columns(lines), strict=True)
+    arguments["hints"] = text_array([message.hint for message in newest.values()])
     async with session_settings(conn):
         await conn.execute(ADD, arguments)
     await announce(conn, {(OVERFLOW_CHANNEL, line.queue) for line in lines})
@@ -133,8 +112,10 @@ async def take(conn: Connection, counts: Mapping[Line, int]) -> list[Message]:
     requested = list(counts)
     async with session_settings(conn):
         cursor = await conn.execute(TAKE.encode(), (*_columns(requested), array(list(counts.values()))))
-    rows = await cursor.fetchall()
-    return [Message(requested[n - 1], RunKey(job, to_micros(at)), attempt) for n, job, at, attempt in rows]
+    return [
+        Message(requested[n - 1], RunKey(job, to_micros(at)), attempt, hint)
+        for n, job, at, attempt, hint in await cursor.fetchall()
+    ]
 
 
 async def delete(conn: Connection, keys: Sequence[RunKey]) -> None:

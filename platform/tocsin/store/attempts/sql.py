@@ -1,7 +1,7 @@
 """Statements about attempts that change no run; `store/transitions` has the others."""
 
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
-from tocsin.store.run_sql.routing import POOL
+from tocsin.store.run_sql.routing import MESSAGE_COLUMNS
 
 # Index: jobs_pkey; in key order, like every statement that locks jobs, and before the runs.
 LOCK_JOBS = """
@@ -62,19 +62,22 @@ WHERE ON_DAYS(r.scheduled_at) AND r.lease_token = k.lease_token AND r.lease_expi
 FOR UPDATE OF r SKIP LOCKED
 """
 
+_IS_LAST_MESSAGE_OLD = "(republished_at >= (SELECT clock_timestamp()) - %(age)s::interval) IS NOT TRUE"
 # Index: runs_queued. Cost: all runs that have been queued for `age`, so the firing thread does not execute it.
-UNCLAIMED = """
+UNCLAIMED = f"""
 SELECT job_id, scheduled_at FROM live_runs
 WHERE partition_id = ANY(%(partitions)s) AND status = 'queued' AND fired_at < (SELECT clock_timestamp()) - %(age)s
+  AND {_IS_LAST_MESSAGE_OLD}
 ORDER BY fired_at LIMIT %(limit)s
 """
 
 # Index: runs_queued, overflow_pkey, jobs_pkey. Cost: the runs that were queued in this time and are still unclaimed.
 RECENTLY_QUEUED = f"""
-SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace, {POOL} AS pool
+SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, {MESSAGE_COLUMNS}
 FROM (
     SELECT * FROM live_runs r WHERE partition_id = ANY(%(partitions)s) AND status = 'queued'
       AND fired_at BETWEEN (SELECT clock_timestamp()) - %(oldest)s::interval AND (SELECT clock_timestamp()) - %(age)s::interval
+      AND {_IS_LAST_MESSAGE_OLD}
       AND NOT EXISTS (SELECT FROM overflow o WHERE o.job_id = r.job_id AND o.scheduled_at = r.scheduled_at
                       AND o.attempt = r.attempt OFFSET 0)
     LIMIT %(limit)s

@@ -61,7 +61,7 @@ SELECT first_at, last_at FROM gaps
 WHERE partition_id = %s AND job_id = %s AND first_at <= %s AND last_at >= %s AND reason = %s
 """
 
-# Index: runs_queued of the last hour's days, one probe per partition; gate_queue_requested. Whether runs on time have
+# Index: runs_queued of the last hour's days, one probe per partition; gate_queue_order. Whether runs on time have
 # waited for a second for a worker of the pool, or for a permit of the concurrency limit.
 CONTENDED = f"""
 SELECT EXISTS (

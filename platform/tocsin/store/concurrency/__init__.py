@@ -6,6 +6,10 @@ limit holds across all shards. There are never more permits than the limit allow
 starts, and removed after the run has ended. The `limit_key` of such a limit is `namespace/key`; its column is named
 `gate`.
 
+A permit is granted for one *ticket*, which is a run's row in the queue. A run that joins the queue again before it
+has begun gets another ticket, which ends its permit. A rate counts a permit from its grant until a minute after the
+start of its attempt.
+
 `beatshard/services/permits.py` calls this package. Two nodes may do so at the same time, because a lock on the
 namespace protects the permits.
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -10,7 +11,7 @@ from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey, partition_of_name
-from tocsin.model.policy import WaitingRun, grant
+from tocsin.model.policy import WaitingRun, displace, grant
 from tocsin.store.concurrency import sql
 from tocsin.store.shards.arrays import array, text_array
 
@@ -22,6 +23,10 @@ class Permit:
     limit_key: str
     key: RunKey
     granted_at: datetime
+    ticket: int | None = None  # None in permits of 0.6.0
+    is_rated: bool = False
+    is_retried: bool = False
+    started_at: datetime | None = None  # of the latest granted attempt, as a rate counts it
 
 
 def home_of(namespace: str) -> int:
@@ -33,8 +38,16 @@ def held(conn: Connection, namespace: str) -> list[Permit]:
     """Return the permits of runs that had not ended at the last check."""
     rows = conn.execute(sql.PERMITS, (home_of(namespace), f"{namespace}/")).fetchall()
     return [
-        Permit(limit_key=limit_key, key=RunKey(job, to_micros(at)), granted_at=since)
-        for limit_key, job, at, since in rows
+        Permit(
+            limit_key=limit_key,
+            key=RunKey(job, to_micros(at)),
+            granted_at=granted_at,
+            ticket=ticket,
+            is_rated=is_rated,
+            is_retried=is_retried,
+            started_at=started_at,
+        )
+        for limit_key, job, at, granted_at, ticket, is_rated, is_retried, started_at in rows
     ]
 
 
@@ -42,6 +55,13 @@ def holder(conn: Connection, limit_key: str) -> RunKey | None:
     """Return the run that has held a permit of this limit for longest."""
     rows = conn.execute(sql.HOLDER, (home_of(limit_key.partition("/")[0]), limit_key))
     return next((RunKey(job_id, to_micros(scheduled_at)) for job_id, scheduled_at in rows), None)
+
+
+def note_starts(conn: Connection, namespace: str, starts: Mapping[Permit, datetime | None]) -> None:
+    """Store when the latest attempts that these permits allow have begun; None: not yet."""
+    conn.execute(sql.LOCK, (namespace,))
+    arguments = _arguments(list(starts)) | {"starts": array(list(starts.values()))}
+    conn.execute(sql.NOTE_STARTS, {**arguments, "home": home_of(namespace)})
 
 
 def grant_next(
@@ -54,37 +74,58 @@ def grant_next(
 ) -> list[RunKey]:
     """Remove the permits of `ended` runs and grant new ones; return the runs that got one.
 
-    `waiting` is in the order in which runs shall start. The team may have `most` concurrent runs and start
+    `waiting` is in the order of the requests. The team may have `most` concurrent runs and start
     `per_minute` runs a minute.
     """
     home_partition, prefix = home_of(namespace), f"{namespace}/"
     conn.execute(sql.LOCK, (namespace,))
     if ended:
-        ended_keys = _arguments([(p.limit_key, p.key) for p in ended])
+        ended_keys = _arguments(ended)
         conn.execute(
             sql.END, {**ended_keys, "home": home_partition, "granted": array([p.granted_at for p in ended])}
         )
     conn.execute(sql.PURGE, (home_partition, prefix))
     # A separate statement, so that its snapshot is newer than the lock.
-    counts = conn.execute(sql.COUNT, (home_partition, prefix)).fetchall()
-    live = {limit_key: live for limit_key, live, _, _ in counts}
-    recently_granted = {limit_key: recently_granted for limit_key, _, recently_granted, _ in counts}
-    recent_starts = {limit_key: first + further for limit_key, _, first, further in counts}
-    team_limits = ((most, live), (per_minute, recently_granted))
-    free = min(
-        (max(0, limit - sum(used.values())) for limit, used in team_limits if limit is not None), default=None
-    )
-    granted = grant(waiting, live, recent_starts, free)
+    granted = grant(waiting, *_usage(conn, namespace, (), most, per_minute))
     if granted:
         rated = [per_minute is not None or run.per_minute is not None for run in granted]
-        keys = _arguments([(run.limit_key, run.key) for run in granted])
-        conn.execute(sql.GRANT, {**keys, "home": home_partition, "rated": array(rated)})
+        conn.execute(sql.GRANT, {**_arguments(granted), "home": home_partition, "rated": array(rated)})
     return [run.key for run in granted]
 
 
-def _arguments(permits: Sequence[tuple[str, RunKey]]) -> dict[str, str]:
+def displaced(
+    conn: Connection,
+    namespace: str,
+    holders: Mapping[Permit, WaitingRun],
+    waiting: Sequence[WaitingRun],
+    most: int | None,
+    per_minute: int | None,
+) -> list[WaitingRun]:
+    """Return those of the unbegun holders that keep a waiting run of a higher tier from its permit."""
+    return displace(waiting, list(holders.values()), *_usage(conn, namespace, holders, most, per_minute))
+
+
+def _usage(
+    conn: Connection, namespace: str, unused: Iterable[Permit], most: int | None, per_minute: int | None
+) -> tuple[Counter[str], Counter[str], int | None]:
+    """Return the counts that `policy.grant` takes, without these permits of unbegun runs."""
+    live, first_starts, retries = Counter[str](), Counter[str](), Counter[str]()
+    for limit_key, *counts in conn.execute(sql.COUNT, (home_of(namespace), f"{namespace}/")):
+        live[limit_key], first_starts[limit_key], retries[limit_key] = counts
+    for permit in unused:
+        live[permit.limit_key] -= 1
+        first_starts[permit.limit_key] -= permit.is_rated
+    team_limits = ((most, live), (per_minute, first_starts))
+    free = min(
+        (max(0, limit - used.total()) for limit, used in team_limits if limit is not None), default=None
+    )
+    return live, first_starts + retries, free
+
+
+def _arguments(permits: Sequence[Permit | WaitingRun]) -> dict[str, str]:
     return {
-        "limit_keys": text_array(limit_key for limit_key, _ in permits),
-        "jobs": array([key.job_id for _, key in permits]),
-        "scheduled_times": array([key.scheduled_at for _, key in permits]),
+        "limit_keys": text_array(permit.limit_key for permit in permits),
+        "jobs": array([permit.key.job_id for permit in permits]),
+        "scheduled_times": array([permit.key.scheduled_at for permit in permits]),
+        "tickets": array([permit.ticket for permit in permits]),
     }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
@@ -13,7 +13,7 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.policy import WaitingRun
 from tocsin.store.concurrency import sql
-from tocsin.store.shards.arrays import array
+from tocsin.store.shards.arrays import array, text_array
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.transitions import queueing
@@ -50,9 +50,18 @@ class WaitingRuns:
 class HolderState(NamedTuple):
     """State of a run that has a permit."""
 
-    has_ended: bool
-    is_waiting: bool  # unless for a retry: the node that granted the permit died before it released the run
-    awaits_retry: bool
+    has_ended: bool  # or it waits for a resume, or for its overlap policy
+    ticket: int | None  # if it is in the queue
+    has_begun: bool
+    unbegun_rank: int | None  # of its tier, if it is queued for its first attempt
+
+
+class Starts(NamedTuple):
+    """Starts of the attempts of a run."""
+
+    first: datetime | None
+    latest: datetime | None  # also of an execution before a repetition
+    is_unclaimed: bool  # its next attempt is on the way to a worker, or waits for a rate
 
 
 def limit_keys(conn: Connection) -> list[str]:
@@ -77,7 +86,7 @@ def waiting_runs(conn: Connection) -> list[WaitingRuns]:
 def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datetime | None = None) -> Heads:
     """Return the first runs that wait for each of these limits, without those created after `created_by`."""
     result = Heads(waiting=[], gone=[], shortened=set())
-    for limit_key, job, at, most, per_minute, waits, created_at, requested_at in conn.execute(
+    for limit_key, job, at, most, per_minute, waits, created_at, requested_at, rank, ticket in conn.execute(
         sql.HEADS, (list(limits), limit)
     ).fetchall():
         key = RunKey(job, to_micros(at))
@@ -87,7 +96,13 @@ def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datet
         elif created_by is None or created_at <= created_by:
             result.waiting.append(
                 WaitingRun(
-                    key=key, limit_key=limit_key, most=most, per_minute=per_minute, requested_at=requested_at
+                    key=key,
+                    limit_key=limit_key,
+                    most=most,
+                    per_minute=per_minute,
+                    requested_at=requested_at,
+                    rank=rank,
+                    ticket=ticket,
                 )
             )
     return result
@@ -99,10 +114,31 @@ def states(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, HolderState
     return {RunKey(job, to_micros(at)): HolderState(*state) for job, at, *state in rows}
 
 
-def admit(conn: Connection, runs: Sequence[RunKey]) -> None:
-    """Release these runs. A run that no longer waits is left unchanged."""
-    conn.execute(Days.of_keys(runs).bind(queueing.ADMIT), arguments(runs))
+def limits_of(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, tuple[int | None, int | None]]:
+    """Return the `max` and `perMinute` of live runs."""
+    rows = conn.execute(sql.LIMITS, tuple(arguments(runs).values())).fetchall()
+    return {RunKey(job, to_micros(at)): (most, per_minute) for job, at, most, per_minute in rows}
+
+
+def starts(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, Starts]:
+    """Return the starts of runs, which must be one of their `groups`."""
+    rows = conn.execute(Days.of_keys(runs).bind(sql.STARTS), arguments(runs)).fetchall()
+    return {RunKey(job, to_micros(at)): Starts(*times) for job, at, *times in rows}
+
+
+def admit(
+    conn: Connection, runs: Sequence[RunKey], tickets: Mapping[RunKey, int | None] | None = None
+) -> None:
+    """Release these runs. A run that no longer waits, or has another ticket by now, is left unchanged."""
+    ticket_array = array([tickets[key] for key in runs] if tickets else [])
+    conn.execute(Days.of_keys(runs).bind(queueing.ADMIT), arguments(runs) | {"tickets": ticket_array})
     conn.execute(NOTIFY)
+
+
+def withdraw(conn: Connection, runs: Sequence[RunKey], limits: Mapping[RunKey, str]) -> int:
+    """Let runs wait for their limits again, unless they have begun; return their number."""
+    key_arguments = arguments(runs) | {"limit_keys": text_array(limits[key] for key in runs)}
+    return conn.execute(Days.of_keys(runs).bind(queueing.WITHDRAW_PERMITS), key_arguments).rowcount
 
 
 def forget(conn: Connection, runs: Sequence[RunKey]) -> None:

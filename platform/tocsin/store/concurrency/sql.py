@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.live_lookup import live_run_of
+from tocsin.store.run_sql.routing import TICKET, rank_of
 
 
 def queue_order(row: str) -> str:
-    """Return the expressions that order the rows of `gate_queue` with this alias, as in gate_queue_requested."""
-    return f"coalesce({row}.requested_at, {row}.scheduled_at), {row}.scheduled_at, {row}.job_id"
+    """Return the expressions that order the rows of `gate_queue` with this alias, as in gate_queue_order."""
+    return f"{row}.rank, coalesce({row}.requested_at, {row}.scheduled_at), {row}.scheduled_at, {row}.job_id"
 
 
-# Index: gate_queue_requested, one probe per limit. Returns the limits that runs wait for.
+# Index: gate_queue_order, one probe per limit. Returns the limits that runs wait for.
 LIMIT_KEYS = """
 WITH RECURSIVE found AS (
     (SELECT gate FROM gate_queue ORDER BY gate LIMIT 1)
@@ -37,19 +38,19 @@ SELECT job_id, scheduled_at FROM permits WHERE partition_id = %s AND gate = %s A
 
 # Whether the run `r` was sent and has not ended. It is in the queue if an edit gave its job a rate.
 IS_ACTIVE = "(r.finished_at IS NULL AND (r.status = 'queued' OR r.started_at IS NOT NULL))"
-# Index: gate_queue_requested, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the runs that have
-# waited longest with the limit that their own job sets; limits set by other jobs of the team do not count here.
-# A paused workflow keeps its place, and lets the others pass.
+# The `max` and `perMinute` of the run `r` of the job `j`; limits set by other jobs of the team do not count here.
+_LIMITS = """CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
+            WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
+       (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int"""
+# Index: gate_queue_order, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the first runs with
+# their limits. A paused workflow keeps its place, and lets the others pass.
 HEADS = f"""
-SELECT q.gate, q.job_id, q.scheduled_at,
-       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{{concurrency,max}}')::int
-            WHEN j.gate IS NOT NULL AND j.definition #>> '{{concurrency,overlap}}' = 'queue' THEN j.max_running END,
-       (coalesce(r.own, j.definition) #>> '{{concurrency,perMinute}}')::int,
+SELECT q.gate, q.job_id, q.scheduled_at, {_LIMITS},
        (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit' OR {IS_ACTIVE}) IS TRUE, r.created_at,
-       coalesce(q.requested_at, q.scheduled_at)
+       coalesce(q.requested_at, q.scheduled_at), q.rank, q.ticket
 FROM unnest(%s::text[]) AS g (limit_key)
 CROSS JOIN LATERAL (
-    SELECT * FROM gate_queue q WHERE q.gate = g.limit_key AND NOT EXISTS (
+    SELECT *, {TICKET} AS ticket FROM gate_queue q WHERE q.gate = g.limit_key AND NOT EXISTS (
         SELECT FROM workflow_inbox i WHERE i.partition_id = q.partition_id AND i.job_id = q.job_id
         AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause' OFFSET 0)
     ORDER BY {queue_order("q")} LIMIT %s
@@ -70,18 +71,42 @@ _IS_STOPPING = f"""EXISTS (
     WHERE w.partition_id = k.partition_id AND w.job_id = k.job_id AND w.scheduled_at = k.scheduled_at
       AND (w.job_id, w.scheduled_at) IN ((p.job_id, p.scheduled_at), (p.repair_job, p.repair_at))
       AND NOT EXISTS (SELECT FROM {live_run_of("a")} parent) OFFSET 0)"""
-# Index: runs_pkey, gate_queue_pkey. For runs with a permit: whether each has ended or waits for
-# a resume, whether it is in the queue, and whether it is there for a retry.
+# Index: runs_pkey, gate_queue_pkey. Returns the `HolderState` of runs with a permit.
 STATES = f"""
 SELECT k.job_id, k.scheduled_at,
        CASE WHEN r.status IS NULL THEN NOT {_IS_STOPPING}
-            ELSE (r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause') IS TRUE END,
-       q.job_id IS NOT NULL, q.job_id IS NOT NULL AND {accounts.HAS_BEGUN}
+            ELSE (r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause'
+                  OR r.status = 'waiting' AND r.reason IS NULL) IS TRUE END,
+       {TICKET}, {accounts.HAS_BEGUN},
+       CASE WHEN r.status = 'queued' AND NOT {accounts.HAS_BEGUN} THEN {rank_of("r.tier")} END
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN {live_run_of("k")} r ON true
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
+# Index: runs_pkey, jobs_pkey.
+LIMITS = f"""
+SELECT k.job_id, k.scheduled_at, {_LIMITS}
+FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+CROSS JOIN {live_run_of("k")} r
+CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
+"""
+
+# Index: runs_pkey of the scheduled days; attempts_pkey for a run that is repeated. Returns the `Starts` of runs.
+STARTS = f"""
+SELECT k.job_id, k.scheduled_at, r.*
+FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[])
+     AS k (partition_id, job_id, scheduled_at)
+CROSS JOIN LATERAL (
+    SELECT CASE WHEN {accounts.HAS_BEGUN} THEN r.started_at END,
+           coalesce(r.attempt_started_at, CASE WHEN r.past_attempts IS NOT NULL THEN (
+               SELECT max(a.started_at) FROM attempts a WHERE a.partition_id = k.partition_id AND a.job_id = k.job_id
+                 AND a.scheduled_at = k.scheduled_at AND ON_DAYS(a.scheduled_at)) END),
+           r.poll_url IS NULL
+           AND (r.status = 'queued' OR r.status = 'scheduled' AND r.reason IN ('limit', 'handed_over')) IS TRUE
+    FROM runs r WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+      AND ON_DAYS(r.scheduled_at) LIMIT 1) r
+"""
 
 FORGET = """
 DELETE FROM gate_queue q
@@ -93,7 +118,9 @@ LOCK = "SELECT pg_advisory_xact_lock(hashtext('tocsin permits'), hashtext(%s))"
 
 # Index: permits_pkey. Cost: the permits of the namespace.
 PERMITS = """
-SELECT gate, job_id, scheduled_at, granted_at FROM permits
+SELECT gate, job_id, scheduled_at, granted_at, ticket, rated, retried_at IS NOT NULL,
+       nullif(coalesce(retried_at, started_at, granted_at), 'infinity')
+FROM permits
 WHERE partition_id = %s AND starts_with(gate, %s) AND NOT ended
 """
 
@@ -106,25 +133,49 @@ WHERE p.partition_id = %(home)s AND p.gate = k.limit_key AND p.job_id = k.job_id
   AND p.granted_at = k.granted_at
 """
 
-# Permits under a rate limit are counted for a minute.
-PURGE = """
-DELETE FROM permits WHERE partition_id = %s AND starts_with(gate, %s) AND ended
-  AND (NOT rated OR clock_timestamp() - interval '1 minute' > ALL(granted_at || other_starts))
+# Index: permits_pkey. Stores when the latest granted attempts have begun; NULL: not yet.
+NOTE_STARTS = """
+UPDATE permits p SET started_at = CASE WHEN p.retried_at IS NULL THEN coalesce(k.at, 'infinity') ELSE p.started_at END,
+       retried_at = CASE WHEN p.retried_at IS NOT NULL THEN coalesce(k.at, 'infinity') END
+FROM unnest(%(limit_keys)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tickets)s::int8[],
+            %(starts)s::timestamptz[]) AS k (limit_key, job_id, scheduled_at, ticket, at)
+WHERE p.partition_id = %(home)s AND p.gate = k.limit_key AND p.job_id = k.job_id AND p.scheduled_at = k.scheduled_at
+  AND p.ticket IS NOT DISTINCT FROM k.ticket AND NOT p.ended
 """
 
-_RECENT_STARTS = """ARRAY(
-    SELECT at FROM unnest(permits.other_starts) AS at WHERE at > clock_timestamp() - interval '1 minute')"""
+
+def _recent(starts: str) -> str:
+    """Return the starts in an array that a rate counts. An ended permit has no start in the future."""
+    return f"""ARRAY(
+    SELECT at FROM unnest({starts}) AS at
+    WHERE at > clock_timestamp() - interval '1 minute' AND (isfinite(at) OR NOT permits.ended))"""
+
+
+_FIRST_START = "coalesce(permits.started_at, permits.granted_at)"
+_RECENT_FIRST = _recent(f"ARRAY[{_FIRST_START}]")
+_RECENT_RETRIES = _recent("permits.other_starts || permits.retried_at")
+
+# Permits under a rate limit are counted for a minute.
+PURGE = f"""
+DELETE FROM permits WHERE partition_id = %s AND starts_with(gate, %s) AND ended
+  AND (NOT rated OR cardinality({_RECENT_FIRST} || {_RECENT_RETRIES}) = 0)
+"""
+
 COUNT = f"""
-SELECT gate, count(*) FILTER (WHERE NOT ended), count(*) FILTER (WHERE granted_at > clock_timestamp() - interval '1 minute'),
-       sum(cardinality({_RECENT_STARTS}))
+SELECT gate, count(*) FILTER (WHERE NOT ended), sum(cardinality({_RECENT_FIRST})), sum(cardinality({_RECENT_RETRIES}))
 FROM permits WHERE partition_id = %s AND starts_with(gate, %s) GROUP BY gate
 """
 
 # A retry has its permit, and a run that needs one again may have its ended one. A rate counts each of these starts.
 GRANT = f"""
-INSERT INTO permits (partition_id, gate, job_id, scheduled_at, rated)
-SELECT %(home)s, * FROM unnest(%(limit_keys)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(rated)s::bool[])
-ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE SET ended = false, rated = excluded.rated,
+INSERT INTO permits (partition_id, gate, job_id, scheduled_at, ticket, rated, started_at)
+SELECT %(home)s, *, CASE WHEN rated THEN 'infinity'::timestamptz END
+FROM unnest(%(limit_keys)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tickets)s::int8[],
+            %(rated)s::bool[]) AS k (limit_key, job_id, scheduled_at, ticket, rated)
+ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE
+SET ended = false, rated = excluded.rated, ticket = excluded.ticket,
     granted_at = CASE WHEN permits.ended THEN clock_timestamp() ELSE permits.granted_at END,
-    other_starts = {_RECENT_STARTS} || CASE WHEN permits.ended THEN permits.granted_at ELSE clock_timestamp() END
+    started_at = CASE WHEN permits.ended THEN excluded.started_at ELSE permits.started_at END,
+    retried_at = CASE WHEN NOT permits.ended THEN excluded.started_at END,
+    other_starts = array_remove({_RECENT_RETRIES} || CASE WHEN permits.ended THEN {_RECENT_FIRST} END, 'infinity')
 """

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 from uuid import UUID
 
@@ -26,14 +27,22 @@ from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema.live_runs import days_of_jobs
 from tocsin.store.shards.arrays import array, json_text
 from tocsin.store.shards.wakeups import NOTIFY
-from tocsin.store.transitions.edits import ADMIT_AGAIN, EDITS, KEEP_TASKS, LOCKED_RUNS, RECALL
+from tocsin.store.transitions.edits import (
+    ADMIT_AGAIN,
+    EDITS,
+    KEEP_TASKS,
+    LOCKED_RUNS,
+    RANK_AGAIN,
+    RECALL,
+    UNQUEUE,
+)
 from tocsin.workflows.values.exact_json import changed_body, task_with_body
 
 # With a rate, permits enforce the job's `max`, so its active runs take the first ones.
 _REQUEST_PERMITS = f"""
 WITH {EDITS}, {LOCKED_RUNS}
-INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-SELECT partition_id, job_id, r.scheduled_at, j.namespace || '/' || j.gate
+INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank)
+SELECT partition_id, job_id, r.scheduled_at, j.namespace || '/' || j.gate, -1
 FROM live r JOIN jobs j USING (partition_id, job_id) WHERE {IS_ACTIVE} ON CONFLICT DO NOTHING
 """
 
@@ -74,6 +83,22 @@ class Edit:
         return old != new
 
     @property
+    def may_hold_runs_back(self) -> bool:
+        """Whether a run that was admitted by the old `concurrency` might have to wait under the new one."""
+        old, new = self.old.concurrency, self.new.concurrency
+        if new.overlap == "allow" and new.per_minute is None:
+            return False
+        has_lower_max = new.overlap != "allow" and (old.overlap == "allow" or new.max < old.max)
+        has_lower_rate = (new.per_minute or inf) < (old.per_minute or inf)
+        return has_lower_max or has_lower_rate or self.changes_admission
+
+    @property
+    def may_release_runs(self) -> bool:
+        """Whether runs that wait under the overlap policy may have room now."""
+        has_higher_max = self.new.concurrency.max > self.old.concurrency.max
+        return has_higher_max or self.may_hold_runs_back or self.old.tier != self.new.tier
+
+    @property
     def adds_rate_to_queue(self) -> bool:
         """Whether permits begin to enforce the job's own `max`."""
         old, new = self.old.concurrency, self.new.concurrency
@@ -100,18 +125,20 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
     changed_runs = 0
     for statement, affected in (
         (KEEP_TASKS, [edit for edit in edits if edit.replaces_begun_task]),
+        (UNQUEUE, [edit for edit in edits if edit.may_hold_runs_back]),
         # A worker that is claiming a run has read the old task, so that run is sent again too.
         (RECALL, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
         (ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
+        (RANK_AGAIN, [edit for edit in edits if edit.old.tier != edit.new.tier]),
         (_REQUEST_PERMITS, [edit for edit in edits if edit.adds_rate_to_queue]),
     ):
         if affected:
             rows = json_text([edit.row() for edit in affected])
             days = days_of_jobs(conn, [edit.job_id for edit in affected])
             changed_runs += conn.execute(days.bind(statement), [rows]).rowcount
-    if raised := [edit.job_id for edit in edits if edit.new.concurrency.max > edit.old.concurrency.max]:
+    if in_turn := [edit.job_id for edit in edits if edit.may_release_runs]:
         changed_runs += conn.execute(
-            RELEASE_OF_JOBS, (array([*map(partition_of, raised)]), array(raised))
+            RELEASE_OF_JOBS, (array([*map(partition_of, in_turn)]), array(in_turn))
         ).rowcount
     if changed_runs:
         conn.execute(NOTIFY)

@@ -58,7 +58,7 @@ def queued_runs_sql(partitions: str, condition: str = "true") -> str:
 def is_unserved_sql(served: str) -> str:
     """Return the condition for an unserved workflow or activity in `runs`; `served` is the SQL of ServedQueues.
 
-    The age is that of the run, because the sweep renews `fired_at` of unclaimed runs.
+    The age is that of the run, because `fired_at` changes whenever a worker passes the run on.
     """
     return f"""CASE WHEN status = 'queued' AND created_at < now() - interval '5 s'
         AND (origin = 'workflow' OR task_kind = 'workflow' AND own IS NULL)

@@ -16,10 +16,16 @@ _CASES = " ".join(f"WHEN '{name}' THEN {_target_of(TASK_KINDS[name], 'j.definiti
 # The host, image or name that the task of the job `j` uses.
 TARGET_SQL = f"CASE j.task_kind {_CASES} ELSE j.definition -> 'task' -> j.task_kind ->> 'name' END"
 
-_RUN_CASES = " ".join(
-    f"WHEN '{name}' THEN "
-    + (f"'{kind.shared_target}'" if kind.shared_target else _target_of(kind, "coalesce(r.own, j.definition)"))
-    for name, kind in TASK_KINDS.items()
-)
-# `task_kinds.admission_target` of the run `r` of the job `j`.
-ADMISSION_TARGET_SQL = f"left(coalesce(CASE r.task_kind {_RUN_CASES} END, j.name), {MAX_TARGET_CHARS})"
+
+def _admission_target(kind: str, document: str) -> str:
+    cases = " ".join(
+        f"WHEN '{name}' THEN "
+        + (f"'{task_kind.shared_target}'" if task_kind.shared_target else _target_of(task_kind, document))
+        for name, task_kind in TASK_KINDS.items()
+    )
+    return f"left(coalesce(CASE {kind} {cases} END, j.name), {MAX_TARGET_CHARS})"
+
+
+# `task_kinds.admission_target` of the run `r` of the job `j`, and of a new run of that job.
+ADMISSION_TARGET_SQL = _admission_target("r.task_kind", "coalesce(r.own, j.definition)")
+JOB_ADMISSION_TARGET_SQL = _admission_target("j.task_kind", "j.definition")

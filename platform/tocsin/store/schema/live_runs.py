@@ -42,7 +42,7 @@ COLUMNS = (
     "partition_id", "job_id", "scheduled_at", "status", "origin", "attempt", "job_version", "tier", "task_kind",
     "limited", "created_at", "fired_at", "started_at", "attempt_started_at", "finished_at", "lease_token",
     "lease_expires_at", "reason", "error", "suspension", "past_attempts", "poll_url", "rerun_of", "stands_for",
-    "account", "own", "labels", "release", "is_pinned",
+    "account", "own", "labels", "release", "is_pinned", "republished_at",
 )  # fmt: skip
 # First column of the index runs_workflows: `live`, `failed` or `cancelled` for workflows, `troubled` for a workflow
 # or activity that may be stuck (`store/run_sql/stuck.py`). One index for all, because each one slows every write.

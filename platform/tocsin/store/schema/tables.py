@@ -162,6 +162,7 @@ runs = Table(
     Column("cancel_requested", Boolean, nullable=False, server_default=text("false")),
     Column("created_at", Instant, nullable=False, server_default=NOW),
     Column("fired_at", Instant),  # when it last became queued
+    Column("republished_at", Instant),  # when a node last sent its message again
     Column("started_at", Instant),  # start of the first attempt
     Column("attempt_started_at", Instant),
     Column("deadline_at", Instant),  # end of the attempt's timeout
@@ -856,7 +857,18 @@ gate_queue = Table(
     Column("gate", Text, nullable=False),  # key of the limit: `team/concurrency key`, or `team/` for a quota
     Column("requested_at", Instant),  # gives the place in the queue; NULL: the scheduled time
     Column("due_at", Instant),  # start of the wait; NULL: the scheduled time
+    # Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
+    Column("rank", SmallInteger, nullable=False, server_default=text("1")),
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
+    Index(
+        "gate_queue_order",
+        "gate",
+        "rank",
+        text("coalesce(requested_at, scheduled_at)"),
+        "scheduled_at",
+        "job_id",
+    ),
+    # For nodes of 0.6.0.
     Index(
         "gate_queue_requested", "gate", text("coalesce(requested_at, scheduled_at)"), "scheduled_at", "job_id"
     ),
@@ -873,6 +885,7 @@ overflow = Table(
     Column("queue", Text, nullable=False),  # of the broker
     Column("task_kind", Text, nullable=False),
     Column("target", Text, nullable=False),  # that the run waits for; empty: it waits for any slot
+    Column("hint", Text),  # target that the message has named
     Column("added_at", Instant, nullable=False),
     Column("taken_until", Instant),  # a worker is about to claim the run
     PrimaryKeyConstraint("job_id", "scheduled_at"),
@@ -893,6 +906,10 @@ permits = Table(
     Column(
         "other_starts", ARRAY(Instant)
     ),  # of retries and earlier permits of the run, which a rate counts too
+    # Under a rate, the starts of the first attempt and of the latest retry; `infinity` until the attempt has begun.
+    Column("started_at", Instant),  # NULL: `granted_at` counts
+    Column("retried_at", Instant),
+    Column("ticket", BigInteger),  # `xmin` of the row in `gate_queue` for which it was last granted
     PrimaryKeyConstraint("partition_id", "gate", "job_id", "scheduled_at"),
     comment="Runs that have a permit of a concurrency limit",
 )

@@ -18,7 +18,7 @@ from tocsin.store import earlier_releases
 from tocsin.store.run_sql import time_limits
 from tocsin.store.run_sql.accounts import DUE_AT, IS_LATE_ON_PURPOSE
 from tocsin.store.run_sql.large_values import IS_OUTLINE
-from tocsin.store.run_sql.routing import POOL
+from tocsin.store.run_sql.routing import MESSAGE_COLUMNS, ROUTE
 
 # Whether a newer run has asked the running run `r` to end (`cancellation.REPLACE`), and the error that says so.
 _IS_REPLACED = "r.reason = 'replaced'"
@@ -48,6 +48,7 @@ _SENT_TASK = """CASE WHEN r.sent_token IS NOT NULL OR r.delivery IS NOT NULL THE
     'token', r.sent_token, 'delivery', r.delivery, 'is_running', r.begun_attempt = r.attempt, 'claimed_at', c.now)) END"""
 
 # Index: jobs_pkey, runs_pkey of the scheduled days. Cost: two probes and one new row version per run.
+# A message from before an edit of the pool, tier or kind has another route, and claims nothing.
 # A claim whose commit was not acknowledged is repeated with the same token, and matches its own rows.
 # `attempts/claimed_rows.py` interprets the result.
 CLAIM = f"""
@@ -55,7 +56,8 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), asked AS MATERIALI
     SELECT a.*, j.name, j.namespace, j.owner, j.pool, j.task_kind, j.timeout_us, j.gate, j.overlap, j.definition,
            CASE WHEN j.json_version = j.version THEN j.json_body END AS json_body, {_JOB_FIELDS} AS job
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
-                %(tokens)s::uuid[]) WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, n)
+                %(tokens)s::uuid[], %(routes)s::text[])
+         WITH ORDINALITY AS a (partition_id, job_id, scheduled_at, attempt, token, route, n)
     JOIN jobs j ON j.partition_id = a.partition_id AND j.job_id = a.job_id
     ORDER BY a.partition_id, a.job_id, a.scheduled_at
 )
@@ -66,7 +68,8 @@ UPDATE runs r SET status = 'running', lease_owner = %(owner)s, lease_token = j.t
        traceback = NULL, http_status = NULL, suspension = NULL
 FROM asked j, clock c
 WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at
-  AND ON_DAYS(r.scheduled_at) AND r.attempt = j.attempt AND (r.status = 'queued' OR r.lease_token = j.token)
+  AND ON_DAYS(r.scheduled_at) AND r.attempt = j.attempt
+  AND (r.status = 'queued' AND (j.route <> {ROUTE}) IS NOT TRUE OR r.lease_token = j.token)
 RETURNING j.n, j.name, j.namespace, j.owner, j.pool, j.timeout_us, j.gate, j.overlap, j.job,
     j.definition #>> '{{schedule,timeZone}}' AS time_zone, j.definition ->> 'retryPolicy' AS retry_policy,
     coalesce(r.own ->> 'task', j.definition ->> 'task') AS task, (r.own - 'task')::text AS own,
@@ -214,8 +217,7 @@ UPDATE runs r SET status = CASE v.recovery WHEN 'fail' THEN 'failed' WHEN 'cance
     lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL, suspension = NULL
 FROM verdict v CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = v.part AND j.job_id = v.job LIMIT 1) j
 WHERE r.partition_id = v.part AND r.job_id = v.job AND r.scheduled_at = v.at AND ON_DAYS(r.scheduled_at)
-RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, r.status, j.namespace,
-          {POOL} AS pool
+RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, {MESSAGE_COLUMNS}
 """
 
 # Index: runs_pkey, attempts_pkey. Makes the previous attempt the run's current one again, under the present lease.

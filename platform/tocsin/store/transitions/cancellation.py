@@ -24,11 +24,14 @@ REQUEST_CANCEL = f"UPDATE runs SET cancel_requested = true WHERE {_RUNS} AND lea
 
 # Index: runs_limited. Policy `cancel_running`: ends all runs before the newest one, except requested runs. A
 # run that no worker executes ends immediately; others are asked to end, and keep this reason when they do. A remaining trigger
-# has no effect.
+# has no effect. `place` is the turn of an unbegun run in the queue for permits; one that has its permit is first.
 REPLACE = f"""
 WITH others AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at,
-           r.status = 'running' AND r.suspension IS NULL AS asked
+           r.status = 'running' AND r.suspension IS NULL AS asked,
+           CASE WHEN r.status <> 'waiting' AND NOT {accounts.HAS_BEGUN} THEN coalesce((
+               SELECT coalesce(q.requested_at, q.scheduled_at) FROM gate_queue q WHERE q.partition_id = r.partition_id
+                 AND q.job_id = r.job_id AND q.scheduled_at = r.scheduled_at), 'epoch') END AS place
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(newest)s::timestamptz[]) AS k (partition_id, job_id, newest)
     JOIN runs r ON r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at < k.newest
     WHERE r.limited AND (r.status IN ('waiting', 'queued', 'running') OR (r.status = 'scheduled' AND r.attempt > 0))
@@ -43,7 +46,7 @@ UPDATE runs r SET cancel_requested = true, status = CASE WHEN o.asked THEN r.sta
        suspension = NULL
 FROM others o
 WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at AND ON_DAYS(r.scheduled_at)
-RETURNING r.job_id, r.scheduled_at, o.asked
+RETURNING r.job_id, r.scheduled_at, o.asked, o.place
 """
 
 # Index: runs_limited. Ends the oldest run that waits for a worker's return or behind requested runs, as a
@@ -55,6 +58,27 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[]) AS k (partition_id, job_id
       AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule' AND NOT {IS_REQUESTED} GROUP BY r.job_id
 ) oldest
 WHERE x.partition_id = k.partition_id AND x.job_id = k.job_id AND x.scheduled_at = oldest.scheduled_at AND ON_DAYS(x.scheduled_at)
+"""
+
+# Index: runs_pkey. Policy `skip`: ends the waiting runs of each job from `first` to before `until` as missed ones; with
+# `keeps_latest`, the newest of them stays. A remaining trigger has no effect.
+DROP_MISSED = f"""
+WITH missed AS MATERIALIZED (
+    SELECT r.* FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::timestamptz[], %s::bool[])
+         AS k (partition_id, job_id, first, until, keeps_latest)
+    CROSS JOIN LATERAL (
+        SELECT r.partition_id, r.job_id, r.scheduled_at FROM runs r
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at >= k.first AND r.scheduled_at < k.until
+          AND ON_DAYS(r.scheduled_at) AND r.limited AND r.status = 'waiting' AND r.origin = 'schedule'
+          AND NOT {IS_REQUESTED} AND NOT {accounts.WAS_PAUSED}
+        ORDER BY r.scheduled_at DESC OFFSET k.keeps_latest::int) r
+)
+UPDATE runs r SET status = 'skipped', reason = 'replaced', attempt = 1, finished_at = %s,
+       error = 'an earlier run of the job had waited for longer than catchUp.window'
+FROM missed m
+WHERE r.partition_id = m.partition_id AND r.job_id = m.job_id AND r.scheduled_at = m.scheduled_at
+  AND ON_DAYS(r.scheduled_at) AND r.status = 'waiting'
+RETURNING r.partition_id, r.job_id, r.scheduled_at
 """
 
 # Index: runs_pkey. Policy `skip`: ends the waiting runs of each job from `first` to before `free_at`; see

@@ -16,10 +16,11 @@ inserted as `waiting`, with a row in `gate_queue`; `store/concurrency` releases 
 """
 
 from tocsin.store.run_sql import accounts
-from tocsin.store.run_sql.routing import LIMIT_KEY
+from tocsin.store.run_sql.routing import LIMIT_KEY, rank_of
+from tocsin.store.run_sql.targets import JOB_ADMISSION_TARGET_SQL
 from tocsin.store.shards.wakeups import START_CHANNEL
 
-NO_RUN = ", ".join(["NULL"] * 8)  # the columns from `partition_id` on, in a row with a count
+NO_RUN = ", ".join(["NULL"] * 9)  # the columns from `partition_id` on, in a row with a count
 # Moves the trigger `t` to the time `r.next`. Times that were due at the job's last edit keep the trigger's jitter, which
 # is added to the catch-up window: an edit that shortens the jitter must not make them late.
 ADVANCE_TRIGGER = """scheduled_at = r.next,
@@ -63,15 +64,15 @@ FIRE = f"""
 WITH {_planned_and_due("NOT t.limited")}, ready AS MATERIALIZED (
     SELECT d.*, p.fire, p.next, p.gap_first, p.gap_last, p.gap_count, p.gap_cap, p.gap_reason,
            j.name, j.tier, j.namespace, j.pool, j.task_kind, j.version, {LIMIT_KEY} AS limit_key,
-           j.jitter_us AS job_jitter_us, j.updated_at,
+           j.jitter_us AS job_jitter_us, j.updated_at, {JOB_ADMISSION_TARGET_SQL} AS target,
            d.job_version = j.version AND NOT j.paused AND j.deleted_at IS NULL AS fresh
     FROM due d
     JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
     JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), fired AS ({_INSERT_READY}
 ), held AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-    SELECT r.partition_id, r.job_id, r.fire, r.limit_key FROM ready r
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank)
+    SELECT r.partition_id, r.job_id, r.fire, r.limit_key, {rank_of("r.tier")} FROM ready r
     WHERE r.limit_key IS NOT NULL AND (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
     ON CONFLICT DO NOTHING
     RETURNING 1
@@ -94,10 +95,10 @@ WITH {_planned_and_due("NOT t.limited")}, ready AS MATERIALIZED (
 -- IS TRUE keeps the planner from choosing a nested-loop join when it expects few rows: the keys are hashed. Each job
 -- has one such trigger.
 SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job_id, 1 AS attempt, r.tier, r.task_kind, r.name,
-       r.namespace, r.pool
+       r.namespace, r.pool, r.target
 FROM ready r WHERE r.limit_key IS NULL AND (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
 UNION ALL
-SELECT 'unplanned', d.spec_id, d.scheduled_at, d.partition_id, NULL, d.jitter_us, NULL, NULL, NULL, NULL, NULL
+SELECT 'unplanned', d.spec_id, d.scheduled_at, d.partition_id, NULL, d.jitter_us, NULL, NULL, NULL, NULL, NULL, NULL
 FROM due d WHERE NOT EXISTS (
     SELECT FROM plan p WHERE p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
 ) GROUP BY d.spec_id, d.scheduled_at, d.partition_id, d.jitter_us
@@ -121,30 +122,31 @@ WITH {_planned_and_due("NOT t.limited")}, missed AS MATERIALIZED (
       USING (spec_id, scheduled_at, jitter_us)
     CROSS JOIN LATERAL (
         SELECT j.name, j.tier, j.namespace, j.pool, j.task_kind, {LIMIT_KEY} AS limit_key, j.jitter_us AS job_jitter_us,
-               j.updated_at
+               j.updated_at, {JOB_ADMISSION_TARGET_SQL} AS target
         FROM jobs j WHERE j.partition_id = d.partition_id AND j.job_id = d.job_id AND j.jitter_us = d.jitter_us
           AND d.job_version = j.version AND j.deleted_at IS NULL AND NOT j.paused OFFSET 0
     ) j
 ), ready AS MATERIALIZED (
     SELECT partition_id, job_id, unnest(fires) AS fire, jitter_us, job_version AS version, true AS fresh, name, tier,
-           namespace, pool, task_kind, limit_key
+           namespace, pool, task_kind, limit_key, target
     FROM missed
 ), fired AS ({_INSERT_READY}, scheduled_at
 ), created AS MATERIALIZED (
     SELECT * FROM ready r WHERE ((r.job_id, r.fire) IN (SELECT job_id, scheduled_at FROM fired)) IS TRUE
 ), held AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-    SELECT partition_id, job_id, fire, limit_key FROM created WHERE limit_key IS NOT NULL
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank)
+    SELECT partition_id, job_id, fire, limit_key, {rank_of("tier")} FROM created WHERE limit_key IS NOT NULL
     ON CONFLICT DO NOTHING
     RETURNING 1
 ), advanced AS (
     UPDATE triggers t SET {ADVANCE_TRIGGER}
     FROM missed r WHERE t.ctid = r.row AND t.partition_id = r.partition_id
 )
-SELECT 'run' AS kind, 1 AS number, fire AS scheduled_at, partition_id, job_id, 1 AS attempt, tier, task_kind, name, namespace, pool
+SELECT 'run' AS kind, 1 AS number, fire AS scheduled_at, partition_id, job_id, 1 AS attempt, tier, task_kind, name, namespace,
+       pool, target
 FROM created WHERE limit_key IS NULL
 UNION ALL
-SELECT 'advanced', spec_id, scheduled_at, partition_id, NULL, jitter_us, NULL, NULL, NULL, NULL, NULL
+SELECT 'advanced', spec_id, scheduled_at, partition_id, NULL, jitter_us, NULL, NULL, NULL, NULL, NULL, NULL
 FROM missed GROUP BY spec_id, scheduled_at, partition_id, jitter_us
 UNION ALL
 SELECT 'held', count(*), NULL, {NO_RUN} FROM held
@@ -172,7 +174,9 @@ WITH {_planned_and_due("t.limited")}, planned AS MATERIALIZED (
     FROM due d JOIN plan p ON p.spec_id = d.spec_id AND p.scheduled_at = d.scheduled_at AND p.jitter_us = d.jitter_us
 ), ready AS MATERIALIZED (
     SELECT d.*, j.* FROM planned d CROSS JOIN LATERAL (
-        SELECT j.name, j.tier, j.namespace, j.pool, j.task_kind, j.jitter_us AS job_jitter_us, j.updated_at FROM jobs j
+        SELECT j.name, j.tier, j.namespace, j.pool, j.task_kind, j.jitter_us AS job_jitter_us, j.updated_at,
+               {JOB_ADMISSION_TARGET_SQL} AS target
+        FROM jobs j
         WHERE j.partition_id = d.partition_id AND j.job_id = d.job_id AND j.version = d.job_version
           AND NOT j.paused AND j.deleted_at IS NULL AND j.extras -> 'after' IS NULL AND {LIMIT_KEY} IS NULL OFFSET 0
     ) j
@@ -187,7 +191,7 @@ WITH {_planned_and_due("t.limited")}, planned AS MATERIALIZED (
     RETURNING job_id
 ), {_ADVANCE_READY}
 SELECT 'run' AS kind, 1 AS number, r.fire AS scheduled_at, r.partition_id, r.job_id, 1 AS attempt, r.tier, r.task_kind, r.name,
-       r.namespace, r.pool
+       r.namespace, r.pool, r.target
 FROM ready r WHERE (r.job_id IN (SELECT f.job_id FROM fired f)) IS TRUE
 UNION ALL
 SELECT 'due', count(*), NULL, {NO_RUN} FROM ready
@@ -243,8 +247,8 @@ run AS (
     SELECT partition_id, coalesce(delayed_to, at), job_id, scheduled_at, 'run', version, 1, has_overlap_policy
     FROM started WHERE NOT is_queued
 ), queued AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-    SELECT partition_id, job_id, scheduled_at, limit_key FROM started WHERE is_queued
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank)
+    SELECT partition_id, job_id, scheduled_at, limit_key, {rank_of("tier")} FROM started WHERE is_queued
 )"""
 
 # One statement, because callers wait for the run to start: the run, its trigger, and the notifications for the

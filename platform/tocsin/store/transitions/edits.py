@@ -7,6 +7,8 @@ from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.accounts import HAS_BEGUN
 from tocsin.store.run_sql.held_runs import HELD_UNTIL_SQL
+from tocsin.store.run_sql.live_lookup import live_run_of
+from tocsin.store.run_sql.routing import rank_of
 from tocsin.store.transitions.queueing import RECALL_PARTS
 
 SAME_RUN = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
@@ -57,7 +59,31 @@ WHERE {_THAT_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.numb
 
 # Gives queued runs back to the nodes, which send them to the workers that the job names now.
 RECALL = f"WITH {EDITS}, {LOCKED_RUNS}, {RECALL_PARTS}"
-# Runs that were sent count for the new policy. The others become due again, and are admitted by the new policy or
+# Takes back the queued runs that have not begun. They become due again, or wait for their turns under an overlap policy,
+# for which `overlap_queue` must follow.
+UNQUEUE = f"""
+WITH {EDITS}, {LOCKED_RUNS}, unqueued AS (
+    UPDATE runs x SET status = CASE WHEN r.limited THEN 'waiting' ELSE 'scheduled' END,
+           reason = NULL, error = NULL, suspension = NULL,
+           attempt = CASE WHEN r.limited THEN 0 ELSE coalesce(r.past_attempts, 0) END,
+           account = {accounts.appended(accounts.wait("worker", "clock_timestamp()"))}
+    FROM live r WHERE {_THAT_RUN} AND {accounts.IS_QUEUED_FOR_START}
+    RETURNING {_KEY}, x.job_version, x.attempt, x.limited
+)
+INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
+SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt + 1 FROM unqueued
+WHERE NOT limited ON CONFLICT DO NOTHING
+"""
+# Index: gate_queue_pkey. Moves the unbegun runs that wait for a permit to the tier of their job.
+RANK_AGAIN = f"""
+WITH {EDITS}, free_places AS MATERIALIZED (
+    SELECT {_KEY} FROM edits e JOIN gate_queue x ON {_SAME_JOB} AND x.rank >= 0 FOR UPDATE OF x SKIP LOCKED
+)
+UPDATE gate_queue x SET rank = {rank_of("j.tier")}
+FROM free_places r JOIN jobs j USING (partition_id, job_id) CROSS JOIN {live_run_of("r")} run
+WHERE {SAME_RUN} AND run.own IS NULL AND run.origin <> 'backfill'
+"""
+# Runs that have begun count for the new policy. The others become due again, and are admitted by the new policy or
 # limit.
 ADMIT_AGAIN = f"""
 WITH {EDITS}, free_triggers AS MATERIALIZED (

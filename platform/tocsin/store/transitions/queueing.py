@@ -4,7 +4,8 @@ Only a node's firing thread queues runs, except for SEND_NOTIFIED.
 """
 
 from tocsin.store.run_sql import accounts
-from tocsin.store.run_sql.routing import LIMIT_KEY, POOL
+from tocsin.store.run_sql.overlap_queue import IS_UNBEGUN_BACKFILL
+from tocsin.store.run_sql.routing import LIMIT_KEY, MESSAGE_COLUMNS, TICKET, rank_of
 from tocsin.store.transitions.creation import NO_RUN
 
 # An activity of a workflow has its own concurrency limits, not those of its workflow's job.
@@ -20,9 +21,10 @@ _HELD = (
     " AND r.reason IS DISTINCT FROM 'limit')"
 )
 
-# The scheduled time of an activity or child is that of its workflow, and a redriven workflow keeps its first one.
 # A retry is first, because the runs before it may be waiting for its permit.
-_REQUESTED_AT = f"""CASE WHEN {_IS_RATED_RETRY} AND r.attempt > 0 THEN 'epoch' WHEN r.own IS NOT NULL THEN r.created_at
+_IS_NEXT_RETRY = f"{_IS_RATED_RETRY} AND r.attempt > 0"
+# The scheduled time of an activity or child is that of its workflow, and a redriven workflow keeps its first one.
+_REQUESTED_AT = f"""CASE WHEN {_IS_NEXT_RETRY} THEN 'epoch' WHEN r.own IS NOT NULL THEN r.created_at
     WHEN r.task_kind = 'workflow' AND r.past_attempts IS NOT NULL AND r.origin <> 'backfill' THEN j.fire_at END"""
 
 
@@ -52,7 +54,7 @@ WITH due AS MATERIALIZED (
         FOR UPDATE SKIP LOCKED
     ) t
 ), asked AS MATERIALIZED (
-    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind, j.tier,
+    SELECT d.*, j.name, j.namespace, j.pool, j.gate, j.task_kind, j.tier, j.definition,
            j.gate IS NOT NULL AND j.definition #>> '{{concurrency,perMinute}}' IS NOT NULL AS has_rate
     FROM due d JOIN jobs j ON j.partition_id = d.partition_id AND j.job_id = d.job_id
 ), sent AS (
@@ -67,21 +69,22 @@ WITH due AS MATERIALIZED (
     WHERE r.partition_id = j.partition_id AND r.job_id = j.job_id AND r.scheduled_at = j.scheduled_at AND ON_DAYS(r.scheduled_at)
       AND CASE WHEN r.status = 'scheduled' AND r.reason IS DISTINCT FROM 'job_paused' THEN r.attempt = j.attempt - 1
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')) END
-    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, j.name, j.namespace,
+    RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, {MESSAGE_COLUMNS},
               {accounts.IS_LATE_ON_PURPOSE} OR {accounts.DUE_AT} > r.scheduled_at + interval '1 second' AS is_late,
-              {POOL} AS pool, {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
+              {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
+              CASE WHEN {_IS_NEXT_RETRY} THEN -1 ELSE {rank_of("r.tier")} END AS rank,
               CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' OR r.started_at IS NOT NULL
                         OR {accounts.WAS_PAUSED} THEN j.fire_at END AS due_at
 ), held AS (
-    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, requested_at, due_at)
-    SELECT partition_id, job_id, scheduled_at, limit_key, requested_at, due_at FROM sent WHERE status <> 'queued'
+    INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, requested_at, due_at, rank)
+    SELECT partition_id, job_id, scheduled_at, limit_key, requested_at, due_at, rank FROM sent WHERE status <> 'queued'
     ON CONFLICT DO NOTHING
     RETURNING 1
 ), removed AS (
     DELETE FROM triggers t USING due d WHERE t.ctid = d.row AND t.partition_id = d.partition_id RETURNING 1
 )
 SELECT CASE WHEN is_late THEN 'late' ELSE 'run' END AS kind, 1 AS number, scheduled_at, partition_id, job_id,
-       attempt, tier, task_kind, name, namespace, pool
+       attempt, tier, task_kind, name, namespace, pool, target
 FROM sent WHERE status = 'queued'
 UNION ALL
 SELECT 'held', count(*), NULL, {NO_RUN} FROM held
@@ -133,8 +136,10 @@ _PERMIT_WAIT = f"""CASE WHEN r.own IS NOT NULL OR {accounts.HAS_BEGUN} THEN NULL
 ADMIT = f"""
 WITH gone AS (
     DELETE FROM gate_queue q
-    USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+    USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tickets)s::int8[])
+          AS k (partition_id, job_id, scheduled_at, ticket)
     WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
+      AND ({TICKET} <> k.ticket) IS NOT TRUE
     RETURNING q.partition_id, q.job_id, q.scheduled_at, q.gate AS limit_key
 ), freed AS (
     UPDATE runs r SET status = 'scheduled', account = {accounts.appended(_PERMIT_WAIT)} FROM gone g
@@ -148,6 +153,61 @@ SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version
 FROM freed
 """
 
+# Index: runs_pkey of the scheduled days, gate_queue_pkey. Undoes ADMIT and SEND for queued runs that have not begun.
+WITHDRAW_PERMITS = f"""
+WITH unbegun AS MATERIALIZED (
+    SELECT k.* FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[],
+                           %(limit_keys)s::text[]) AS k (partition_id, job_id, scheduled_at, limit_key)
+    CROSS JOIN LATERAL (
+        SELECT FROM runs r
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+          AND ON_DAYS(r.scheduled_at) AND ({accounts.IS_QUEUED_FOR_START}) IS TRUE
+        FOR NO KEY UPDATE SKIP LOCKED
+    ) r
+), withdrawn AS (
+    UPDATE runs r SET status = CASE WHEN r.own IS NULL AND NOT r.limited THEN 'waiting' ELSE 'scheduled' END,
+           reason = 'limit', error = NULL, suspension = NULL, attempt = r.attempt - (NOT r.limited)::int,
+           account = {accounts.appended(accounts.wait("worker", "clock_timestamp()", "r.own IS NULL"))}
+    FROM unbegun k
+    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+      AND ON_DAYS(r.scheduled_at)
+    RETURNING r.partition_id, r.job_id, r.scheduled_at, k.limit_key, {rank_of("r.tier")},
+              CASE WHEN r.own IS NOT NULL THEN r.created_at END,
+              CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' THEN r.fired_at END
+)
+INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank, requested_at, due_at)
+SELECT * FROM withdrawn ON CONFLICT DO NOTHING
+"""
+
+# Index: runs_limited, runs_pkey, triggers_job, gate_queue_pkey. The jobs are locked. Up to `count` runs of each job's
+# backfills, if they have not begun, give up their places under the overlap policy.
+WITHDRAW_PLACES = f"""
+WITH unbegun AS MATERIALIZED (
+    SELECT r.* FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(counts)s::int4[]) AS k (partition_id, job_id, count)
+    CROSS JOIN LATERAL (
+        SELECT r.partition_id, r.job_id, r.scheduled_at FROM runs r
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
+          AND r.limited AND r.status IN ('scheduled', 'waiting', 'queued', 'running')
+          AND ({IS_UNBEGUN_BACKFILL}) IS TRUE
+        ORDER BY r.scheduled_at DESC LIMIT k.count FOR NO KEY UPDATE
+    ) r
+), left_queue AS (
+    DELETE FROM gate_queue WHERE ctid = ANY(ARRAY(
+        SELECT q.ctid FROM unbegun k JOIN gate_queue q USING (partition_id, job_id, scheduled_at)
+        FOR UPDATE OF q SKIP LOCKED))
+), unsent AS (
+    DELETE FROM triggers WHERE ctid = ANY(ARRAY(
+        SELECT t.ctid FROM unbegun k JOIN triggers t USING (partition_id, job_id, scheduled_at) WHERE t.kind = 'run'
+        FOR UPDATE OF t SKIP LOCKED))
+)
+UPDATE runs r SET status = 'waiting', reason = NULL, error = NULL, suspension = NULL, attempt = 0,
+       account = coalesce(r.account, '[]') || CASE WHEN r.status = 'queued' THEN {accounts.wait("worker", "%(now)s")}
+                                                   ELSE {accounts.wait("team_limit", "%(now)s")} END
+FROM unbegun k
+WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
+  AND ON_DAYS(r.scheduled_at)
+"""
+
 # Index: runs_pkey of the scheduled days. For queued runs that no worker has claimed for `age`. Messages can be lost
 # without a crash, and sending one again that is merely late does no harm.
 # With a plain join the planner may reach the runs through their job, and read a whole fan-out for each of them.
@@ -158,15 +218,14 @@ WITH old AS MATERIALIZED (
     CROSS JOIN LATERAL (
         SELECT r.partition_id, r.job_id, r.scheduled_at FROM runs r
         WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
-          AND ON_DAYS(r.scheduled_at) AND (r.status = 'queued' AND r.fired_at < %(now)s - %(age)s) IS TRUE
+          AND ON_DAYS(r.scheduled_at) AND (r.status = 'queued' AND greatest(r.fired_at, r.republished_at) < %(now)s - %(age)s) IS TRUE
         FOR UPDATE SKIP LOCKED
     ) r
 )
-UPDATE runs r SET fired_at = %(now)s
+UPDATE runs r SET republished_at = %(now)s
 FROM old o CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = o.partition_id AND j.job_id = o.job_id LIMIT 1) j
 WHERE r.partition_id = o.partition_id AND r.job_id = o.job_id AND r.scheduled_at = o.scheduled_at AND ON_DAYS(r.scheduled_at)
-RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, j.namespace,
-          {POOL} AS pool
+RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, {MESSAGE_COLUMNS}
 """
 
 # Ends a statement whose query `live` has locked runs, and gives the queued ones back to the nodes. A node sends a run

@@ -16,7 +16,8 @@ itself it waits, so that after an outage the catch-up policy decides (`store/att
 `skip_backlog.py` limits these waiting runs.
 
 A requested run (`store/runs/requested_runs.py`) waits for its turn under every policy. It is never skipped or
-replaced, replaces no other run, and takes no place in the queue. A scheduled run waits behind it under every policy.
+replaced, replaces no other run, and takes no place in the queue. A scheduled run waits behind it under every policy,
+unless it belongs to a backfill and has not begun: then it gives up its place to the job's higher tier.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ from psycopg.rows import args_row
 from psycopg.types.json import Jsonb
 
 from tocsin.clock import to_micros
-from tocsin.model.catch_up import CatchUpDecision
+from tocsin.model.catch_up import CatchUpDecision, stored_policy
 from tocsin.model.job import After
 from tocsin.model.policy import Admission, Limit, admit, admit_requested
-from tocsin.model.status import Overlap, RunStatus, TriggerKind
+from tocsin.model.status import Overlap, RunStatus, Tier, TriggerKind
 from tocsin.store.run_sql.overlap_queue import RELEASE_OF_JOBS
 from tocsin.store.schema import live_runs
 from tocsin.store.shards.arrays import columns
@@ -81,6 +82,12 @@ class _Job(Struct, frozen=True):
     limit_key: str | None  # stored key of the concurrency limit that its runs wait for
     after: dict[str, Any] | None = None  # upstream jobs that its scheduled runs wait for
     jitter_us: int = 0
+    target: str = ""
+    catch_up: str | None = None  # JSON
+
+    def backlog(self, oldest: datetime) -> Backlog:
+        """Return its backlog that begins with this time."""
+        return Backlog(oldest, self.limit.max_running, stored_policy(self.catch_up))
 
     @property
     def has_backlog_limits(self) -> bool:
@@ -96,6 +103,7 @@ class _Candidate(Struct, frozen=True):
     fire_at: datetime | None = None  # of the trigger of an existing run
     is_requested: bool = False
     is_scheduled: bool = True  # the schedule has created it
+    is_backfill: bool = False
     jitter_us: int = 0  # of the trigger of a new run
     is_further: bool = False  # a missed time after the first one that this transaction fires
 
@@ -109,6 +117,7 @@ class _Live(NamedTuple):
     newest: datetime | None = None
     start_times: Sequence[datetime] = ()
     oldest_unbegun: datetime | None = None  # of the scheduled runs
+    unbegun_backfills: int = 0  # among the active requested runs
     busy_periods: Sequence[tuple[datetime, datetime]] = ()  # of ended runs; see `skip_backlog.busy_periods`
 
 
@@ -186,8 +195,8 @@ def fire_with_overlap_policy(
     result.gaps = _record(conn, gaps) - result.excluded
     shortened = _skip_overlapped(conn, jobs, candidates, args["now"], result)
     to_admit = {key: runs for key, runs in candidates.items() if runs}
-    _replace(conn, jobs, to_admit, args["now"])
-    _admit(conn, jobs, to_admit, args["now"], result)
+    places = _replace(conn, jobs, to_admit, args["now"])
+    _admit(conn, jobs, to_admit, places, args["now"], result)
     if shortened and conn.execute(RELEASE_OF_JOBS, columns(shortened)).rowcount:
         result.advanced += [(partition, args["now"]) for partition, _ in shortened]
     return result
@@ -209,7 +218,7 @@ def _skip_overlapped(
             if run.status == RunStatus.WAITING and run.is_scheduled and not run.is_requested
         ]
         if released and jobs[key].has_backlog_limits:
-            backlogs[key] = Backlog(min(released), jobs[key].limit.max_running)
+            backlogs[key] = jobs[key].backlog(min(released))
     skipped = set(skip_backlog.skip_overlapped(conn, backlogs, now))
     result.skipped += len(skipped)
     for key in backlogs:
@@ -266,6 +275,8 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
             limit_key=row.limit_key,
             after=row.after,
             jitter_us=row.jitter_us,
+            target=row.target,
+            catch_up=row.catch_up,
         )
         for row in named_rows(
             conn, sql.LOCK_JOBS, {"partitions": partitions, "jobs": job_ids, "teams": list(teams)}
@@ -276,7 +287,7 @@ def _lock_jobs(conn: Connection, triggers: Sequence[_Trigger], teams: Sequence[s
 def _run_states(
     conn: Connection, triggers: Sequence[_Trigger]
 ) -> dict[tuple[int, UUID, datetime], Sequence[Any]]:
-    """Return the status of each run, whether it is requested, and whether the schedule has created it."""
+    """Return the status of each run, and whether it is requested, created by the schedule, and of a backfill."""
     if not triggers:
         return {}
     keys = columns((t.partition, t.job_id, t.scheduled_at) for t in triggers)
@@ -315,8 +326,11 @@ def _record(conn: Connection, gaps: Sequence[tuple[_Trigger, CatchUpDecision]]) 
 
 def _replace(
     conn: Connection, jobs: dict[JobKey, _Job], candidates: dict[JobKey, list[_Candidate]], now: datetime
-) -> None:
-    """Under `cancel_running`: end earlier runs so that the newest one can start."""
+) -> dict[UUID, datetime]:
+    """Under `cancel_running`: end earlier runs so that the newest one can start.
+
+    Returns by job the place in the queue for permits that the newest run takes over.
+    """
     newest_runs = {
         key: max(regular, key=lambda run: run.scheduled_at)
         for key, runs in candidates.items()
@@ -326,13 +340,39 @@ def _replace(
     live = _live(conn, newest_runs)
     full = [key for key, runs in live.items() if runs.active + runs.waiting >= jobs[key].limit.max_running]
     if not full:
-        return
+        return {}
     keys = {"partitions": [p for p, _ in full], "jobs": [j for _, j in full]}
     newest = [newest_runs[key].scheduled_at for key in full]
     days = live_runs.days_of_jobs(conn, [job_id for _, job_id in full])
     rows = conn.execute(days.bind(cancellation.REPLACE), {**keys, "newest": newest, "now": now}).fetchall()
-    asked_to_end = [f"run_{job.hex}{to_micros(at):014x}" for job, at, is_asked in rows if is_asked]
+    asked_to_end = [f"run_{job.hex}{to_micros(at):014x}" for job, at, is_asked, _ in rows if is_asked]
     conn.execute(sql.NOTIFY_CANCEL, (asked_to_end,))
+    return {job: place for job, _, _, place in rows if place is not None}
+
+
+def _displace_backfills(
+    conn: Connection,
+    jobs: dict[JobKey, _Job],
+    candidates: dict[JobKey, list[_Candidate]],
+    live: dict[JobKey, _Live],
+    now: datetime,
+) -> list[JobKey]:
+    """Let unbegun runs of backfills wait again where a candidate of a higher tier lacks room; return those jobs."""
+    excess = {}
+    for key, counts in live.items():
+        if counts.unbegun_backfills and jobs[key].tier != Tier.BATCH:
+            regular = sum(not run.is_backfill for run in candidates[key])
+            count = min(
+                regular, counts.active + counts.active_requested + regular - jobs[key].limit.max_running
+            )
+            if count > 0:
+                excess[key] = count
+    if excess:
+        names = ("partitions", "jobs", "counts")
+        arguments = dict(zip(names, columns((*key, count) for key, count in excess.items()), strict=True))
+        days = live_runs.days_of_jobs(conn, [job_id for _, job_id in excess], only_unbegun=True)
+        conn.execute(days.bind(queueing.WITHDRAW_PLACES), {**arguments, "now": now})
+    return list(excess)
 
 
 def _live(conn: Connection, keys: Iterable[JobKey]) -> dict[JobKey, _Live]:
@@ -357,6 +397,7 @@ def _admit(
     conn: Connection,
     jobs: dict[JobKey, _Job],
     candidates: dict[JobKey, list[_Candidate]],
+    places: dict[UUID, datetime],
     now: datetime,
     result: OverlapResult,
 ) -> None:
@@ -364,8 +405,10 @@ def _admit(
     if not candidates:
         return
     live = _live(conn, candidates)
+    displaced = _displace_backfills(conn, jobs, candidates, live, now)
+    live |= _live(conn, displaced)
     backlogs = {
-        key: Backlog(counts.oldest_unbegun, jobs[key].limit.max_running)
+        key: jobs[key].backlog(counts.oldest_unbegun)
         for key, counts in live.items()
         if counts.oldest_unbegun
         and jobs[key].has_backlog_limits
@@ -385,7 +428,9 @@ def _admit(
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
                 status, reason = RunStatus.SCHEDULED, "limit"
-                awaiting_permit.append((*key, candidate.scheduled_at, job.limit_key))
+                tier = Tier.BATCH if candidate.is_backfill else Tier(job.tier)
+                place = None if candidate.is_requested else places.get(key[1])
+                awaiting_permit.append((*key, candidate.scheduled_at, job.limit_key, tier.rank, place))
             row = (*key, candidate.scheduled_at, str(status), reason)
             if _is_notified(job.limit, counts, verdict, now):
                 dropped.append(row[:3])
@@ -413,6 +458,9 @@ def _admit(
     if awaiting_permit:
         conn.execute(sql.QUEUE_FOR_PERMITS, [*map(list, zip(*awaiting_permit, strict=True))])
         result.awaiting_permit = len(awaiting_permit)
+    # The policy may have dropped a candidate for which a backfill has made room.
+    if displaced and conn.execute(RELEASE_OF_JOBS, columns(displaced)).rowcount:
+        result.advanced += [(partition, now) for partition, _ in displaced]
 
 
 _DROPPED = (Admission.OVERLAP, Admission.QUEUE_FULL)
@@ -426,6 +474,7 @@ def _verdicts(limit: Limit, live: _Live, runs: list[_Candidate]) -> Iterable[tup
     runs = sorted(runs, key=lambda run: (not replaces and run.status != RunStatus.WAITING, run.scheduled_at))
     runs = sorted(runs, key=lambda run: run.is_further)
     regular, requested = ([run for run in runs if run.is_requested is value] for value in (False, True))
+    requested.sort(key=lambda run: run.is_backfill)
     is_overtaken = bool(regular and live.newest and live.newest > regular[-1].scheduled_at)
     waits = [run.status == RunStatus.WAITING for run in regular]
     active = live.active + live.active_requested

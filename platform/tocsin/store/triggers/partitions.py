@@ -25,7 +25,7 @@ from tocsin.clock import from_micros, to_micros
 from tocsin.ids import RunKey
 from tocsin.model import job as job_model
 from tocsin.store.cluster.features import node_report
-from tocsin.store.run_sql.routing import POOL
+from tocsin.store.run_sql.routing import MESSAGE_COLUMNS
 from tocsin.store.shards.arrays import array
 from tocsin.store.shards.connections import named_rows, session_settings, transaction
 
@@ -45,6 +45,7 @@ class QueuedRun(Struct, frozen=True, kw_only=True):
     job_name: str
     pool: str = job_model.DEFAULT_POOL
     namespace: str = ""  # tenant that the job belongs to
+    target: str = ""  # hint for the admission
     late_on_purpose: bool = (
         False  # it was not meant to start at its scheduled time, so its lag is not measured
     )
@@ -114,8 +115,7 @@ RETURNING p.partition_id
 
 # Index: runs_queued. Cost: only the runs queued beyond the watermark.
 UNPUBLISHED = f"""
-SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, j.name, r.fired_at,
-       j.namespace, {POOL} AS pool
+SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.fired_at, {MESSAGE_COLUMNS}
 FROM partitions p
 JOIN live_runs r ON r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
 JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
@@ -213,7 +213,7 @@ def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
 
 
 def queued_run(row: Any, job: Any = None) -> QueuedRun:
-    """Convert a row of any statement that queues runs. Name, namespace and pool come from `job`, or from the row."""
+    """Convert a row of any statement that queues runs. The MESSAGE_COLUMNS come from `job`, or from the row."""
     job = job or row
     return QueuedRun(
         partition=row.partition_id,
@@ -225,4 +225,5 @@ def queued_run(row: Any, job: Any = None) -> QueuedRun:
         job_name=job.name,
         namespace=job.namespace,
         pool=job.pool,
+        target=job.target,
     )

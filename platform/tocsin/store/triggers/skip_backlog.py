@@ -1,7 +1,9 @@
 """Limits for the backlog of a job with the overlap policy `skip`, whose missed times run one after the other.
 
-Both limits read the runs before the oldest one that has not begun:
+The limits read the runs before the oldest one that has not begun:
 
+- If one of those runs has waited for a worker, and began later than the catch-up window, the times behind it are
+missed.
 - A waiting run is skipped if those runs would still have been active at its time, had they started on time.
 - A new time is skipped between two runs of a backlog, as it is during them. Otherwise the backlog would feed itself.
 """
@@ -18,6 +20,8 @@ from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
+from tocsin.model.catch_up import is_dropped
+from tocsin.model.job import CatchUpPolicy
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.overlap_queue import IS_REQUESTED
 from tocsin.store.schema import live_runs
@@ -30,12 +34,17 @@ _MAX_PAUSE = timedelta(seconds=10)  # between two runs of a backlog; a longer pa
 _TOLERANCE = timedelta(milliseconds=100)  # a duration includes the claim and the write of the result
 _LOOK_BACK_DAYS = 2
 
+# When the overlap policy has let the run `r` pass.
+_ADMITTED_AT = """greatest(r.created_at, (jsonb_path_query_array(
+    r.account, '$[*] ? (@.wait == "overlap" || exists(@.paused)).until') ->> -1)::timestamptz)"""
 # Index: runs_pkey, backwards. Cost: for each job, the runs that were skipped since the last ones that began.
 _PREVIOUS_RUNS = f"""
 SELECT k.partition_id, k.job_id, r.*
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::int4[]) AS k (partition_id, job_id, before, max_running)
 CROSS JOIN LATERAL (
-    SELECT r.scheduled_at, r.started_at, r.finished_at FROM runs r
+    SELECT r.scheduled_at, r.started_at, r.finished_at,
+           r.started_at - {accounts.DUE_AT}, r.started_at - {_ADMITTED_AT}
+    FROM runs r
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
       AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
       AND r.origin = 'schedule' AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
@@ -45,10 +54,11 @@ CROSS JOIN LATERAL (
 
 
 class Backlog(NamedTuple):
-    """Time of a job's oldest scheduled run that has not begun, and the job's `max`."""
+    """Time of a job's oldest scheduled run that has not begun, and the job's `max` and catch-up policy."""
 
     oldest: datetime
     max_running: int
+    catch_up: CatchUpPolicy
 
 
 class PreviousRun(NamedTuple):
@@ -57,23 +67,45 @@ class PreviousRun(NamedTuple):
     scheduled_at: datetime
     started_at: datetime
     finished_at: datetime | None
+    lateness: timedelta
+    wait: timedelta  # for a worker or a permit
+
+    def has_missed_times(self, catch_up: CatchUpPolicy) -> bool:
+        """Return whether catch-up drops times that have waited behind this run."""
+        return self.wait > _MAX_PAUSE and is_dropped(catch_up, self.lateness, has_newer=True)
 
 
 def skip_overlapped(
     conn: Connection, backlogs: Mapping[JobKey, Backlog], now: datetime
 ) -> list[tuple[int, UUID, datetime]]:
-    """Skip the waiting runs that would have overlapped without the delay, and return them. The jobs are locked."""
-    rows = []
+    """Skip and return the waiting runs that catch-up drops, or that would have overlapped without the delay.
+
+    The jobs are locked.
+    """
+    missed: list[tuple[Any, ...]] = []
+    overlapped: list[tuple[Any, ...]] = []
     for key, runs in _previous_runs(conn, backlogs).items():
+        oldest, max_running, catch_up = backlogs[key]
+        late = [run for run in runs if oldest < run.started_at and run.has_missed_times(catch_up)]
+        if late:
+            keeps_latest = not is_dropped(catch_up, late[0].lateness, has_newer=False)
+            missed.append((*key, oldest, late[0].started_at, keeps_latest))
         free_at = (
             min(run.scheduled_at + ((run.finished_at or now) - run.started_at) for run in runs) - _TOLERANCE
         )
-        if len(runs) == backlogs[key].max_running and backlogs[key].oldest < free_at:
-            rows.append((*key, backlogs[key].oldest, free_at))
-    if not rows:
+        if len(runs) == max_running and oldest < free_at:
+            overlapped.append((*key, oldest, free_at))
+    if not (missed or overlapped):
         return []
-    days = live_runs.days_of_jobs(conn, [row[1] for row in rows])
-    return conn.execute(days.bind(cancellation.SKIP_OVERLAPPED), (now, *columns(rows))).fetchall()
+    days = live_runs.days_of_jobs(conn, [row[1] for row in (*missed, *overlapped)])
+    skipped = []
+    if overlapped:
+        skipped += conn.execute(
+            days.bind(cancellation.SKIP_OVERLAPPED), (now, *columns(overlapped))
+        ).fetchall()
+    if missed:
+        skipped += conn.execute(days.bind(cancellation.DROP_MISSED), (*columns(missed), now)).fetchall()
+    return skipped
 
 
 def busy_periods(
@@ -92,7 +124,7 @@ def busy_periods(
 
 def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict[JobKey, list[PreviousRun]]:
     def read(keys: Sequence[JobKey]) -> list[Any]:
-        rows = [(*key, *backlogs[key]) for key in keys]
+        rows = [(*key, backlogs[key].oldest, backlogs[key].max_running) for key in keys]
         days = Days.of(
             at - timedelta(days=back)
             for at in {row[2] for row in rows}

@@ -5,8 +5,9 @@ Parameters are named; `now` is the database's time. Triggers before `since` are 
 """
 
 from tocsin.store.run_sql import accounts
-from tocsin.store.run_sql.overlap_queue import IS_REQUESTED, LIVE_RUNS_OF_JOB
+from tocsin.store.run_sql.overlap_queue import IS_REQUESTED, IS_UNBEGUN_BACKFILL, LIVE_RUNS_OF_JOB
 from tocsin.store.run_sql.routing import LIMIT_KEY
+from tocsin.store.run_sql.targets import JOB_ADMISSION_TARGET_SQL
 from tocsin.store.run_sql.trigger_times import rounded
 from tocsin.store.transitions.creation import ADVANCE_TRIGGER
 
@@ -73,7 +74,8 @@ CROSS JOIN LATERAL (
 LOCK_JOBS = f"""
 SELECT j.partition_id, j.job_id, j.name, j.tier, j.task_kind, j.version,
        NOT j.paused AND j.deleted_at IS NULL AS active, j.overlap, j.max_running, j.queue_limit, j.namespace, j.pool,
-       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after, j.jitter_us
+       {LIMIT_KEY} AS limit_key, j.extras -> 'after' AS after, j.jitter_us, {JOB_ADMISSION_TARGET_SQL} AS target,
+       j.definition ->> 'catchUp' AS catch_up
 FROM jobs j JOIN (SELECT DISTINCT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[])) AS k (partition_id, job_id)
   ON j.partition_id = k.partition_id AND j.job_id = k.job_id
 ORDER BY j.partition_id, j.job_id FOR NO KEY UPDATE OF j
@@ -88,7 +90,8 @@ SELECT r.partition_id, r.job_id, count(*) FILTER (WHERE {_IS_ACTIVE} AND is_requ
        count(*) FILTER (WHERE r.status = 'waiting' AND NOT is_requested),
        max(r.scheduled_at) FILTER (WHERE (r.status <> 'scheduled' OR r.attempt > 0) AND NOT is_requested),
        coalesce(array_agg(r.started_at) FILTER (WHERE {accounts.HAS_BEGUN} AND NOT is_requested), '{{}}'),
-       min(r.scheduled_at) FILTER (WHERE r.origin = 'schedule' AND NOT {accounts.HAS_BEGUN} AND NOT is_requested)
+       min(r.scheduled_at) FILTER (WHERE r.origin = 'schedule' AND NOT {accounts.HAS_BEGUN} AND NOT is_requested),
+       count(*) FILTER (WHERE {IS_UNBEGUN_BACKFILL})
 FROM (SELECT DISTINCT * FROM unnest(%s::int2[], %s::uuid[])) AS k (partition_id, job_id)
 CROSS JOIN LATERAL {LIVE_RUNS_OF_JOB} r
 CROSS JOIN LATERAL (SELECT {IS_REQUESTED}) AS kind (is_requested)
@@ -96,7 +99,8 @@ GROUP BY 1, 2
 """
 
 READ_RUNS = f"""
-SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, {IS_REQUESTED}, r.origin = 'schedule'
+SELECT r.partition_id, r.job_id, r.scheduled_at, r.status, {IS_REQUESTED}, r.origin = 'schedule',
+       r.origin = 'backfill'
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 JOIN runs r USING (partition_id, job_id, scheduled_at)
 WHERE ON_DAYS(r.scheduled_at) AND r.reason IS DISTINCT FROM 'job_paused'
@@ -114,8 +118,9 @@ NOTIFY_CANCEL = "SELECT pg_notify('tocsin_cancel', run) FROM unnest(%s::text[]) 
 
 
 QUEUE_FOR_PERMITS = """
-INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate)
-SELECT * FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::text[]) ON CONFLICT DO NOTHING
+INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank, requested_at)
+SELECT * FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::text[], %s::int2[], %s::timestamptz[])
+ON CONFLICT DO NOTHING
 """
 
 ADVANCE_OVERLAP_TRIGGERS = f"""

@@ -11,7 +11,7 @@ from tests.guards.job_fields import REQUIRED
 from tests.platform.store.calls import as_worker
 from tocsin.ids import RunKey
 from tocsin.model.tasks.task_kinds import JOB_KINDS, admission_target
-from tocsin.store.attempts import overflow, reaping
+from tocsin.store.attempts import forwarding, overflow, reaping
 from tocsin.store.attempts.overflow import Line, Message
 
 SLOW, ANY = Line("tocsin.default", "http", "slow.example"), Line("tocsin.default", "http")
@@ -23,7 +23,7 @@ def call(database_url):
 
 
 def messages(line, count):
-    return [Message(line, RunKey(uuid4(), number), 1) for number in range(count)]
+    return [Message(line, RunKey(uuid4(), number), 1, "slow.example") for number in range(count)]
 
 
 def test_lines_are_listed_by_queue_and_taken_from_their_front(call):
@@ -70,5 +70,6 @@ def test_database_and_worker_agree_on_the_target_of_each_kind(call, table):
         table.conn.execute(statement, (next(iter(task)), json.dumps({"task": task}), key.job_id))
     expected = [admission_target(task, f"job-{number}") for number, task in enumerate(tasks, start=1)]
     keys.append(table.run(table.job("https://api.example.com:8443/a?b")))
-    assert list(map(call(overflow.targets, keys).get, keys)) == [*expected, "api.example.com:8443"]
+    messages = call(forwarding.current_messages, dict.fromkeys(keys, 1))
+    assert [messages[key].hint for key in keys] == [*expected, "api.example.com:8443"]
     assert {"the Celery broker", "shop.charge", "nightly"} < set(expected)
