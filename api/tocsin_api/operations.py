@@ -35,6 +35,7 @@ from tocsin_api.routes import (
     start_now,
     task_reports,
     teams,
+    waiting_runs,
     waits,
     workers,
 )
@@ -51,8 +52,8 @@ from tocsin_api.routes.workflows import (
 # In this order, so that a fixed path such as `/runs/summary` comes before `/runs/{run_id}`.
 _MODULES = (
     job_search, jobs, job_dependencies,
-    job_sets, run_search, run_summary, lateness, retry_preview, batches, short_run_ids, runs, explain_time,
-    explain_run, callbacks, task_reports, backfills, logs, secrets, dead_letters,
+    job_sets, run_search, run_summary, lateness, waiting_runs, retry_preview, batches, short_run_ids, runs,
+    explain_time, explain_run, callbacks, task_reports, backfills, logs, secrets, dead_letters,
     workflow_actions, workflow_resets, workflow_list, workflow_timeline,
     delayed_tasks,
     quotas, access, schedule_preview, health, calendar, service_levels, workers, queues, maintenance, findings, waits,

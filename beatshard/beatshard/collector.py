@@ -76,6 +76,7 @@ class NodeMetrics(Collector):
         states, cluster = self.state.shards, self.state.cluster
         yield from _shards(states)
         yield from _teams(states)
+        yield _waiting_runs(states)
         yield from _limited_runs(states)
         yield from _delayed_tasks(states)
         dead = GaugeMetricFamily(
@@ -148,6 +149,18 @@ def _teams(states: dict[str, ShardState]) -> Iterator[Metric]:
             stuck.add_metric([name, team], state.stuck_workflows[team])
             failures.add_metric([name, team], state.failures[team])
     yield from (stuck, failures)
+
+
+def _waiting_runs(states: dict[str, ShardState]) -> Metric:
+    runs = GaugeMetricFamily(
+        "tocsin_runs_waiting",
+        "Runs that are due and have not begun their attempt, by the cause of their wait.",
+        labels=["shard", "team", "tier", "cause"],
+    )
+    for name, state in sorted(states.items()):
+        for labels, count in sorted(state.waiting.items()):
+            runs.add_metric([name, *labels], count)
+    return runs
 
 
 def _limited_runs(states: dict[str, ShardState]) -> Iterator[Metric]:

@@ -37,6 +37,7 @@ tocsin job edit nightly-close --cron "0 3 * * *" --max-attempts 5
 tocsin job resume nightly-close
 tocsin job delete nightly-close --cancel-runs
 tocsin run list nightly-close --since 2h
+tocsin run list --waiting --tier critical
 tocsin run list --status failed --reason timeout --from yesterday
 tocsin run get {_RUN}
 tocsin run summary --status failed --by cause,job
@@ -62,6 +63,7 @@ tocsin backfill start nightly-close --from 2027-03-01 --to 2027-03-07 --wait
 tocsin backfill start nightly-close --from 2027-03-01 --again failed --dry-run
 tocsin backfill start --label team=billing --from yesterday --again failed
 tocsin backfill list nightly-close
+tocsin backfill pause --label team=billing
 tocsin report --owner billing --at-least 99.5%
 tocsin apply jobs/ --dry-run
 tocsin apply jobs/ --set billing --yes

@@ -184,9 +184,9 @@ CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) 
 -- store/workflows/release_needs.py (_MOVED_ACTIVITIES); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
 -- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
--- (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py (earlier_runs);
--- store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py (FIRE_IDLE);
--- store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
+-- (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py (earlier_runs); store/runs/waiting.py
+-- (_OVERLAPPING); store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py
+-- (FIRE_IDLE); store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
 -- For store/runs/lateness.py (_recent, _sample); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py
 -- (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED).
@@ -194,10 +194,10 @@ CREATE INDEX runs_pending ON runs (scheduled_at) WHERE lower(status) = ANY (ARRA
 -- For diagnosis/waiting_work.py (_AWAITED_TARGETS); store/access/usage.py (_LIVE); store/attempts/sql.py (UNCLAIMED,
 -- RECENTLY_QUEUED); store/backfills/steps.py (CONTENDED); store/cluster/state.py (_RUNS); store/run_sql/stuck.py
 -- (queued_runs_sql, _BUSY_PARTITIONS, workflows_sql); store/runs/backlog.py (_QUEUED, ACTIVE); store/runs/lateness.py
--- (_active); store/runs/recent.py (_INDEXED); store/runs/summary.py; store/schema/kept_runs.py (IS_LIVE_SQL);
--- store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py
--- (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND); store/workflows/waits.py (_PENDING);
--- celery_beat/django_state.py (_UNSENT).
+-- (_active); store/runs/recent.py (_INDEXED); store/runs/summary.py; store/runs/waiting.py (_QUEUED);
+-- store/schema/kept_runs.py (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED); store/transitions/details.py
+-- (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES); store/triggers/partitions.py (UNPUBLISHED, BEHIND);
+-- store/workflows/waits.py (_PENDING); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_queued ON runs (partition_id, fired_at) WHERE status = 'queued';
 -- For counts by time. A BRIN index costs an insert next to nothing. For store/cluster/state.py (SESSION);
 -- store/runs/hourly.py (_matching); store/shards/async_connections.py (_SESSION).
@@ -847,7 +847,7 @@ CREATE TABLE gate_queue (
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 -- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
--- store/runs/summary.py; store/runs/wait_causes.py (_SHARED).
+-- store/runs/summary.py; store/runs/wait_causes.py (_AHEAD); store/runs/waiting.py (_WITHOUT_PERMIT).
 CREATE INDEX gate_queue_requested ON gate_queue (gate, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
 
 -- Messages of queued runs that a worker could not admit.

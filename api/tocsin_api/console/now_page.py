@@ -52,7 +52,7 @@ async def show(page: Page) -> Response:
         "now.html", principal, **bodies, refused=list(refused.values()), owner=owner[1] or "", max_jobs=JOBS,
         max_causes=CAUSES, chart=charts.run_columns(page.clock, hours, {"owner": owner[1] or ""}),
         findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]), is_new_team=is_new_team,
-        lateness_chart=lateness_chart.build(page.clock, bodies["lateness"].get("items", [])),
+        lateness_chart=lateness_chart.build(page, bodies["lateness"].get("items", [])),
         stuck_link=WorkflowList(page, {"tab": "stuck"}).link,
     )  # fmt: skip
 

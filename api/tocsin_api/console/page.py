@@ -81,6 +81,11 @@ class Page:
         limit = None if self.counts_more else QUICK_COUNT
         return GetRequest("/runs/summary", [*parameters, ("countLimit", limit), ("partial", "true")])
 
+    def waiting_runs(self, *parameters: tuple[str, Any]) -> GetRequest:
+        """Return the request for the waiting runs of the reachable databases."""
+        limit = None if self.counts_more else QUICK_COUNT
+        return GetRequest("/runs/waiting", [*parameters, ("countLimit", limit), ("partial", "true")])
+
     def count(self, *parameters: tuple[str, Any]) -> GetRequest:
         """Return the request for the number on a tab."""
         return GetRequest(

@@ -13,27 +13,30 @@ from tocsin.ids import parse_run_id
 from tocsin.model.cause import cause_title
 from tocsin.model.status import FINAL, RunStatus
 from tocsin.model.tasks.task_kinds import JOB_KINDS
-from tocsin_api.console import batch_actions, charts, formats
+from tocsin.model.wait import WAIT_TITLES
+from tocsin_api.console import batch_actions, charts, formats, lateness_chart
 from tocsin_api.console.api_client import GetRequest, RefusedError, raise_refused
 from tocsin_api.console.page import Page, Routes
 
 ROWS = 50
 MAX_CHIPS = 8
 Filters = list[tuple[str, Any]]
-TABS: dict[str, tuple[str, tuple[str, str]]] = {  # label and filter of each tab
-    "": ("All", ("status", "")),
-    "unresolved": ("Unresolved", ("unresolved", "true")),
-    "failed": ("Failed", ("status", "failed")),
-    "running": ("Running", ("inProgress", "true")),
-    "waiting": ("Waiting", ("inProgress", "false")),
-    "succeeded": ("Succeeded", ("status", "succeeded")),
-    "ended": ("Skipped or cancelled", ("status", "skipped,cancelled")),
+TABS: dict[str, tuple[str, dict[str, str]]] = {  # label and filters of each tab
+    "": ("All", {}),
+    "unresolved": ("Unresolved", {"unresolved": "true"}),
+    "failed": ("Failed", {"status": "failed"}),
+    "running": ("Running", {"inProgress": "true"}),
+    "waiting": ("Waiting", {}),  # has its own operation in the API
+    "scheduled": ("Scheduled", {"status": "scheduled", "inProgress": "false"}),
+    "succeeded": ("Succeeded", {"status": "succeeded"}),
+    "ended": ("Skipped or cancelled", {"status": "skipped,cancelled"}),
 }
 # Tabs that list runs of any age, unless the URL has a period.
 _TIMELESS_TABS = (
     "unresolved",
     "running",
     "waiting",
+    "scheduled",
 )
 SPANS = {
     "1h": ("Last hour", timedelta(hours=1)),
@@ -41,8 +44,17 @@ SPANS = {
     "7d": ("Last 7 days", timedelta(days=7)),
     "30d": ("Last 30 days", timedelta(days=30)),
 }
+_WAIT_TITLES = {cause.value: title for cause, title in WAIT_TITLES.items()}
 _JOB_FILTERS = ("name", "owner", "label", "kind")
-_URL_FILTERS = ("q", *_JOB_FILTERS, "reason", "cause", "from", "to", "tab", "since", "count")
+_RUN_FILTERS = ("reason", "cause", "from", "to")  # of all tabs except Waiting
+_WAIT_FILTERS = {"waitsFor": "cause", "target": "target", "tier": "tier"}  # with their names in the API
+_COMMON_FILTERS = ("q", *_JOB_FILTERS, "tab", "since", "count")
+
+
+def _filters_of_tab(tab: str, values: dict[str, str]) -> dict[str, str]:
+    """Return the values that apply to a tab, without empty ones."""
+    names = (*_COMMON_FILTERS, *((*_WAIT_FILTERS, "chart") if tab == "waiting" else _RUN_FILTERS))
+    return {name: value for name, value in values.items() if value and name in names}
 
 
 class RunList:
@@ -50,8 +62,8 @@ class RunList:
 
     def __init__(self, page: Page) -> None:
         self.page = page
-        self.filters = {name: value for name, value in page.query if name in _URL_FILTERS}
-        self.tab = tab if (tab := self.filters.get("tab", "")) in TABS else ""
+        self.tab = tab if (tab := page.request.query_params.get("tab", "")) in TABS else ""
+        self.filters = _filters_of_tab(self.tab, dict(page.query))
         _, self.span = SPANS.get(self.filters.get("since", ""), SPANS[""])
         # A cursor is valid only with the filters of the first page, so links to later pages contain their start.
         parameters = page.request.query_params
@@ -70,11 +82,25 @@ class RunList:
         """Return the filters of the runs on a tab."""
         start = self.filters.get("from") if tab in _TIMELESS_TABS else self.start
         causes = [(name, self.filters.get(name)) for name in ("reason", "cause") if with_cause]
-        return [*self.of_jobs, TABS[tab][1], ("from", start), ("to", self.filters.get("to")), *causes]
+        return [
+            *self.of_jobs,
+            *TABS[tab][1].items(),
+            ("from", start),
+            ("to", self.filters.get("to")),
+            *causes,
+        ]
+
+    @property
+    def of_waits(self) -> Filters:
+        """Filters of waiting runs by cause, target and tier."""
+        return [
+            (api_name, self.filters[name]) for name, api_name in _WAIT_FILTERS.items() if name in self.filters
+        ]
 
     def link(self, **changed: str) -> str:
         """Return the URL of this list with changed filters."""
-        query = {name: value for name, value in {**self.filters, **changed}.items() if value}
+        query = _filters_of_tab(changed.get("tab", self.tab), self.filters | changed)
+        query |= {name: changed[name] for name in ("cursor", "start") if name in changed}
         return "runs" + (f"?{urlencode(query)}" if query else "")
 
     def chips(self) -> list[tuple[str, Any]]:
@@ -82,9 +108,11 @@ class RunList:
         clock, filters = self.page.clock, self.filters
         chips: list[tuple[str, Any]] = [
             (name, f"{name}: {filters[name]}")
-            for name in ("name", "owner", "label", "reason")
+            for name in ("name", "owner", "label", "reason", "target", "tier")
             if name in filters
         ]
+        if cause := filters.get("waitsFor"):
+            chips.append(("waitsFor", f"waits for: {_WAIT_TITLES.get(cause, cause)}"))
         if "cause" in filters:
             chips.append(("cause", cause_title(filters["cause"])))
         return chips + [
@@ -98,32 +126,50 @@ async def index(page: Page) -> Response:
     if key := parse_run_id(runs.filters.get("q", "").strip()):
         return page.redirect(f"runs/{key}")
     cursor = page.request.query_params.get("cursor")
-    this_page = [("cursor", cursor), ("limit", ROWS), ("partial", "true")]
-    requests = {
-        "principal": GetRequest("/whoami"),
-        "runs": GetRequest("/runs", [*runs.of_tab(runs.tab), *this_page]),
-    }
-    if runs.tab in ("failed", "unresolved"):
-        requests["causes"] = page.summary(*runs.of_tab(runs.tab, with_cause=False), ("by", "cause"))
-    # Each count would repeat a search by name, which is the expensive part of that page.
-    if "q" not in runs.filters:
-        requests |= {tab: page.count(*runs.of_tab(tab, with_cause=False)) for tab in _TIMELESS_TABS}
-        if not runs.filters.keys() & {"from", "to"}:
-            requests["hours"] = charts.hours_request(page, runs.span, *runs.of_jobs)
+    requests = _requests(page, runs, cursor)
     # Rows on the screen that have left the list: console.js asks for their present state.
     stale = [run for run in page.request.query_params.getlist("stale")[:ROWS] if parse_run_id(run)]
     responses = await page.api.gather(**requests, **{run: GetRequest(f"/runs/{run}") for run in set(stale)})
     raise_refused(responses["principal"], responses["runs"], responses.get("causes"))
     bodies = {name: body for name, body in responses.items() if not isinstance(body, RefusedError)}
+    if runs.tab == "waiting" and not runs.of_waits:
+        bodies["waiting"] = bodies["runs"]
     hours = bodies.get("hours", {}).get("items", [])
+    lateness = bodies.get("lateness", {})
     job_filters = {name: runs.filters.get(name, "") for name in _JOB_FILTERS}
     return await page.show(
         "runs.html", bodies["principal"], runs=bodies["runs"], causes=bodies.get("causes"), view=runs, tabs=TABS,
         spans=SPANS, paged=cursor is not None, total=_total(runs, bodies.get("causes")), max_chips=MAX_CHIPS,
         counts=_counts(bodies, hours), chart=charts.run_columns(page.clock, hours, job_filters),
         is_timeless=runs.tab in _TIMELESS_TABS, stale=[bodies[run] for run in stale if run in bodies],
-        task_kinds=JOB_KINDS,
+        task_kinds=JOB_KINDS, wait_titles=_WAIT_TITLES, lateness=lateness,
+        lateness_chart=lateness_chart.build(page, lateness.get("items", [])),
     )  # fmt: skip
+
+
+def _requests(page: Page, runs: RunList, cursor: str | None) -> dict[str, GetRequest]:
+    """Return the requests for the list, the numbers on the tabs and the charts."""
+    this_page = [("cursor", cursor), ("limit", ROWS)]
+    partial = ("partial", "true")
+    requests = {"principal": GetRequest("/whoami")}
+    if runs.tab == "waiting":
+        requests["runs"] = page.waiting_runs(*runs.of_jobs, *runs.of_waits, *this_page)
+        requests["lateness"] = GetRequest("/runs/lateness", [("owner", runs.filters.get("owner")), partial])
+    else:
+        requests["runs"] = GetRequest("/runs", [*runs.of_tab(runs.tab), *this_page, partial])
+    if runs.tab in ("failed", "unresolved"):
+        requests["causes"] = page.summary(*runs.of_tab(runs.tab, with_cause=False), ("by", "cause"))
+    # Each count would repeat a search by name, which is the expensive part of that page.
+    if "q" in runs.filters:
+        return requests
+    for tab in _TIMELESS_TABS:
+        if tab != "waiting":
+            requests[tab] = page.count(*runs.of_tab(tab, with_cause=False))
+        elif runs.tab != "waiting" or runs.of_waits:
+            requests[tab] = page.waiting_runs(*runs.of_jobs, ("limit", 1))
+    if not runs.filters.keys() & {"from", "to"}:
+        requests["hours"] = charts.hours_request(page, runs.span, *runs.of_jobs)
+    return requests
 
 
 def _counts(bodies: dict[str, Any], hours: list[dict[str, Any]]) -> dict[str, str]:
@@ -133,10 +179,12 @@ def _counts(bodies: dict[str, Any], hours: list[dict[str, Any]]) -> dict[str, st
         for tab in _TIMELESS_TABS
         if tab in bodies
     }
+    if waiting := bodies.get("waiting"):  # not rounded, because the front page shows the same number
+        counts["waiting"] = f"{waiting['count']:,}" + ("" if waiting["complete"] else "+")
     if hours:
         by_status = sum((Counter(hour["counts"]) for hour in hours), Counter[str]())
         for tab in TABS.keys() - _TIMELESS_TABS:
-            _, (_, statuses) = TABS[tab]
+            statuses = TABS[tab][1].get("status")
             count = (
                 sum(by_status[status] for status in statuses.split(",")) if statuses else by_status.total()
             )

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime, timedelta
-from typing import Literal
+from datetime import datetime
+from typing import Literal, get_args
 
 from pydantic import Field
 from sqlalchemy import Connection
 
-from tocsin.config.queues import release_pool
 from tocsin.errors import GoneError, NotFoundError
 from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
@@ -22,25 +21,23 @@ from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Overlap, Reason, RunOrigin, RunStatus
 from tocsin.model.tasks.task_kinds import worker_command
 from tocsin.model.upstream import Absence, UpstreamState
+from tocsin.model.wait import WaitCode
 from tocsin.store.cluster import maintenance_mode
 from tocsin.store.cluster.workers import describe_slot_holders
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
 from tocsin.store.run_sql.held_runs import HELD_UNTIL
-from tocsin.store.runs import logs, wait_causes
+from tocsin.store.runs import logs, wait_causes, waiting
 from tocsin.store.runs.reading import Run
-from tocsin.store.runs.wait_causes import Blocker, SharedLimit
+from tocsin.store.runs.wait_causes import Blocker, PermitUsage
+from tocsin.store.runs.waiting import WaitingRun, WaitState
 from tocsin.store.scheduled_times.occurrences import repair_command
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, serialize
 
-GRACE = timedelta(seconds=10)  # normal delay until a node publishes a due run
-Code = Literal[
-    "backoff", "scheduled_later", "maintenance", "not_fired", "shared_limit", "team_limit", "rate", "overlap",
-    "no_worker", "workers_full", "broker_down", "queued", "polling", "sleeping", "paused", "running",
-    "cancelling", "skipped", "ended", "upstream",
-]  # fmt: skip
+Outcome = Literal["running", "cancelling", "skipped", "ended"]  # codes of runs that do not wait
+Code = WaitCode | Outcome
 
 
 class BlockerOut(Out):
@@ -55,7 +52,7 @@ class BlockerOut(Out):
 class CauseOut(Out):
     """Cause of a run's current status."""
 
-    code: Code
+    code: str = Field(json_schema_extra={"enum": [*WaitCode, *get_args(Outcome)]})
     detail: str = Field(description="The cause in one sentence.")
     fix: str | None = Field(description="How to resolve the cause.")
     since: datetime | None
@@ -86,7 +83,8 @@ class Cause:
     blocked_by: Iterable[Blocker] = ()
 
 
-_PAUSED = Cause(code="paused", detail="The workflow is paused.", fix="Resume the workflow.")
+_AWAIT_TURN = "Runs get their permits in turn. If no run starts, ask an operator to run `tocsin doctor`."
+_PAUSED = Cause(code=WaitCode.PAUSED, detail="The workflow is paused.", fix="Resume the workflow.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,12 +93,10 @@ class _Facts:
 
     run: Run
     now: datetime
-    pool: str
     overlap: str
-    limit: SharedLimit | None
+    wait: WaitingRun | None  # None if the run is running or has ended
+    runs_ahead: int | None  # in the queue for a permit
     earlier: list[Blocker]
-    unconfirmed: bool
-    awaited_target: str | None  # see `wait_causes.awaited_target`
     note: str  # last line of a running attempt's log, if the worker has written it
 
 
@@ -108,9 +104,11 @@ def why(call: Call) -> ApiResponse:
     """GET /runs/{runId}/why"""
     facts, causes = causes_of(call, call.run)
     status = facts.run.row.status
-    waiting = status not in FINAL and status != RunStatus.RUNNING
+    is_waiting = status not in FINAL and status != RunStatus.RUNNING
     items = [cause_view(cause) for cause in causes]
-    return as_json(serialize(WhyOut, run_id=str(facts.run.key), status=status, waiting=waiting, causes=items))
+    return as_json(
+        serialize(WhyOut, run_id=str(facts.run.key), status=status, waiting=is_waiting, causes=items)
+    )
 
 
 def causes_of(call: Call, key: RunKey) -> tuple[_Facts, list[Cause]]:
@@ -126,18 +124,20 @@ def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
         earlier = wait_causes.running_at(conn, key, run.row.finished_at or key.scheduled_at)
     elif run.row.status == RunStatus.WAITING and run.row.reason != Reason.LIMIT:
         earlier = wait_causes.earlier_runs(conn, key)
-    pool, overlap = wait_causes.pool_and_overlap(conn, key)
+    has_wait = not run.final and run.row.status != RunStatus.RUNNING
+    wait = waiting.of_run(conn, key, run.next_attempt_at) if has_wait else None
+    if has_wait and (wait is None or wait.status != run.row.status):
+        # The run has changed between the two statements. A second change in so short a time is reported as it is.
+        run = call.read_run(conn, key)
+        wait = waiting.of_run(conn, key, run.next_attempt_at)
     return _Facts(
         run=run,
         now=database_now(conn),
-        pool=release_pool((run.row.own or {}).get("pool") or pool, run.row.release),
-        overlap=overlap,
-        limit=wait_causes.shared_limit(conn, key) if run.row.reason == Reason.LIMIT else None,
+        overlap=wait_causes.overlap_of(conn, key),
+        wait=wait,
+        runs_ahead=wait_causes.runs_ahead(conn, key) if run.row.reason == Reason.LIMIT else None,
         earlier=earlier,
         note=logs.last_note(conn, key, run.row.attempt) if run.row.status == RunStatus.RUNNING else "",
-        awaited_target=wait_causes.awaited_target_of(conn, key),
-        unconfirmed=run.row.status == RunStatus.QUEUED
-        and wait_causes.is_unconfirmed(conn, key, run.row.fired_at),
     )
 
 
@@ -146,12 +146,10 @@ def _causes(call: Call, facts: _Facts) -> Iterable[Cause]:
     if row.cancel_requested and row.status not in FINAL:
         yield Cause(code="cancelling", detail="Cancellation was requested; the worker is stopping the run.")
     match row.status:
-        case RunStatus.QUEUED:
-            yield from _queued(call, facts)
-        case RunStatus.WAITING:
-            yield _behind_limit(call, facts, facts.limit) if facts.limit else _behind_own_job(facts)
-        case RunStatus.SCHEDULED:
-            yield from _scheduled(call, facts)
+        case RunStatus.SCHEDULED if cause := _not_due(facts):
+            yield cause
+        case RunStatus.SCHEDULED | RunStatus.WAITING | RunStatus.QUEUED if facts.wait is not None:
+            yield from _waiting(call, facts, facts.wait)
         case RunStatus.RUNNING if facts.note.startswith(logs.WAITING_NOTE):
             yield Cause(
                 code="running",
@@ -172,41 +170,60 @@ def _causes(call: Call, facts: _Facts) -> Iterable[Cause]:
             yield Cause(code="ended", detail=f"The run has ended: {row.status}.", since=row.finished_at)
 
 
-def _scheduled(call: Call, facts: _Facts) -> Iterable[Cause]:
-    """Yield the causes of a run that waits for its trigger, its target, or an event of its workflow."""
-    row, due = facts.run.row, facts.run.next_attempt_at
-    if facts.limit is not None:
-        yield _behind_limit(call, facts, facts.limit)
-    elif row.reason == Reason.UPSTREAM:
-        yield from _behind_upstream(call, facts)
-    elif row.reason == Reason.PAUSED:
-        yield _PAUSED
-    elif row.reason == Reason.JOB_PAUSED:
+def _not_due(facts: _Facts) -> Cause | None:
+    """Return the cause of a scheduled run that waits for its time, its target, a resume or an event."""
+    reason, due = facts.run.row.reason, facts.run.next_attempt_at
+    if reason == Reason.PAUSED:
+        return _PAUSED
+    if reason == Reason.JOB_PAUSED:
         fix = f"Resume the job: `tocsin job resume {facts.run.job_name}`. Cancel the run if it is not needed."
-        yield Cause(code="paused", detail="The job was paused before this run began.", fix=fix)
-    elif row.reason == Reason.POLLING:
-        yield Cause(
-            code="polling",
-            detail="The target is still processing the run; tocsin will poll it again.",
-            until=due,
-        )
-    elif row.reason == Reason.SLEEPING:
-        yield Cause(
-            code="sleeping", detail="The workflow waits for an activity, a timer or a message.", until=due
-        )
-    elif due is not None and due > facts.now:
-        yield _due_later(facts, due)
-    elif maintenance := _maintenance(call):
-        yield maintenance
-    elif due is None or facts.now - due > GRACE:
-        yield Cause(
-            code="not_fired",
-            detail="The run is due, but no beat node has sent it to a worker.",
-            fix="Ask an operator to run `tocsin doctor`: a node may be down.",
-            since=due,
-        )
-    else:
-        yield Cause(code="queued", detail="The run is due and is being sent to a worker.", since=due)
+        return Cause(code=WaitCode.PAUSED, detail="The job was paused before this run began.", fix=fix)
+    if reason == Reason.POLLING:
+        detail = "The target is still processing the run; tocsin will poll it again."
+        return Cause(code=WaitCode.POLLING, detail=detail, until=due)
+    if reason == Reason.SLEEPING:
+        detail = "The workflow waits for an activity, a timer or a message."
+        return Cause(code=WaitCode.SLEEPING, detail=detail, until=due)
+    if reason != Reason.UPSTREAM and due is not None and due > facts.now:
+        return _due_later(facts, due)
+    return None
+
+
+def _waiting(call: Call, facts: _Facts, wait: WaitingRun) -> Iterable[Cause]:
+    """Yield the causes of a run that is due. The first one has the code that the list of waiting runs shows."""
+    state = WaitState(call.settings)
+    match code := state.cause_of(wait):
+        case WaitCode.PAUSED:
+            yield _PAUSED
+        case WaitCode.UPSTREAM:
+            yield from _behind_upstream(call, facts, wait.since)
+        case WaitCode.OVERLAP:
+            yield _behind_own_job(facts, wait.since)
+        case WaitCode.SHARED_LIMIT | WaitCode.RATE | WaitCode.TEAM_LIMIT:
+            yield _behind_limit(call, facts, wait, state, code)
+        case WaitCode.MAINTENANCE if maintenance := _maintenance(call):
+            yield maintenance
+        case WaitCode.NOT_FIRED:
+            yield Cause(
+                code=code,
+                detail="The run is due, but no beat node has sent it to a worker.",
+                fix="Ask an operator to run `tocsin doctor`: a node may be down.",
+                since=wait.since,
+            )
+        case WaitCode.BROKER_DOWN:
+            yield Cause(
+                code=code,
+                detail="The broker has not accepted the run yet.",
+                fix="Ask an operator to run `tocsin doctor`: the broker may be down.",
+                since=wait.since,
+            )
+            yield _queued(call, wait, state)
+        case _ if wait.status == RunStatus.QUEUED:
+            yield _queued(call, wait, state)
+        case _:
+            yield Cause(
+                code=WaitCode.QUEUED, detail="The run is due and is being sent to a worker.", since=wait.since
+            )
 
 
 def upstream_states(call: Call, key: RunKey) -> tuple[waits.Wait | None, list[UpstreamState]]:
@@ -218,14 +235,13 @@ def upstream_states(call: Call, key: RunKey) -> tuple[waits.Wait | None, list[Up
     return wait, [states.read(shards, call.namespace, name, [period])[period] for name in wait.names]
 
 
-def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
+def _behind_upstream(call: Call, facts: _Facts, since: datetime) -> Iterable[Cause]:
     """Yield a cause for each upstream job that does not suffice; those that need a repair first."""
-    key, since = facts.run.key, facts.run.row.created_at
-    wait, upstream = upstream_states(call, key)
+    wait, upstream = upstream_states(call, facts.run.key)
     missing = wait and wait.missing(upstream)
     if wait is None or not missing:
         yield _maintenance(call) or Cause(
-            code="upstream",
+            code=WaitCode.UPSTREAM,
             detail="Its upstream jobs have ended; a node is about to start the run.",
             since=since,
         )
@@ -236,9 +252,13 @@ def _behind_upstream(call: Call, facts: _Facts) -> Iterable[Cause]:
             for key, at, status in filter(None, [state.obstacle])
         ]
         yield Cause(
-            code="upstream", detail=f"The run waits: {missing[state]}.", fix=_upstream_fix(call, state), since=since,
-            until=None if wait.give_up_at == HELD_UNTIL else wait.give_up_at, blocked_by=blockers,
-        )  # fmt: skip
+            code=WaitCode.UPSTREAM,
+            detail=f"The run waits: {missing[state]}.",
+            fix=_upstream_fix(call, state),
+            since=since,
+            until=None if wait.give_up_at == HELD_UNTIL else wait.give_up_at,
+            blocked_by=blockers,
+        )
 
 
 def _upstream_fix(call: Call, state: UpstreamState) -> str:
@@ -264,7 +284,7 @@ def _maintenance(call: Call) -> Cause | None:
     if maintenance is None:
         return None
     return Cause(
-        code="maintenance",
+        code=WaitCode.MAINTENANCE,
         detail=f"Maintenance mode is on, so no runs start{f': {maintenance.reason}' if maintenance.reason else ''}.",
         fix="Wait until maintenance ends, or ask an operator.",
         since=maintenance.since,
@@ -277,63 +297,41 @@ def _due_later(facts: _Facts, due: datetime) -> Cause:
         detail = (
             f"Waiting for another worker: {row.error}." if row.error else "Another worker resumes the run."
         )
-        return Cause(code="backoff", detail=detail, until=due)
+        return Cause(code=WaitCode.BACKOFF, detail=detail, until=due)
     if row.attempt:
         return Cause(
-            code="backoff",
+            code=WaitCode.BACKOFF,
             detail=f"Attempt {row.attempt} failed; the next attempt follows the job's retry policy.",
             fix=f"If the cause is corrected, do not wait: `tocsin run start-now {facts.run.key}`.",
             until=due,
         )
     if facts.run.jitter and row.origin == RunOrigin.MANUAL:
-        return Cause(code="scheduled_later", detail="The workflow waits for the end of its delay.", until=due)
-    return Cause(code="scheduled_later", detail="The run is scheduled for later.", until=due)
+        return Cause(
+            code=WaitCode.SCHEDULED_LATER, detail="The workflow waits for the end of its delay.", until=due
+        )
+    return Cause(code=WaitCode.SCHEDULED_LATER, detail="The run is scheduled for later.", until=due)
 
 
-def _queued(call: Call, facts: _Facts) -> Iterable[Cause]:
-    """Yield the causes of a run that is in the queue of its tier, pool and kind."""
-    row = facts.run.row
-    if facts.unconfirmed and facts.now - row.fired_at > GRACE:
-        yield Cause(
-            code="broker_down",
-            detail="The broker has not accepted the run yet.",
-            fix="Ask an operator to run `tocsin doctor`: the broker may be down.",
-            since=row.fired_at,
-        )
-    queue = f"tier {row.tier}, pool {facts.pool}" + (
-        f", {row.task_kind} jobs" if row.task_kind != "http" else ""
-    )
-    spread = call.settings.queue_spread
-    workers = call.first_shard(
-        lambda conn: wait_causes.workers_of(conn, row.tier, facts.pool, row.task_kind, spread)
-    )
-    if not workers.serving:
-        cordoned = workers.out_of_service
-        yield Cause(
-            code="no_worker",
-            detail=f"No worker takes runs of {queue}"
-            + (f"; {cordoned} are out of service." if cordoned else "."),
-            fix="Put a worker back into service."
-            if cordoned
-            else f"Start a worker: {worker_command(row.task_kind, row.tier, facts.pool)}",
-            since=row.fired_at,
-        )
-    elif target := facts.awaited_target:
-        yield Cause(
-            code="workers_full",
-            detail=f"Waiting for {target}, which gets no further slots for now.{_holders(call, workers)}",
-            fix=f"Check why {target} is slow or unreachable. If it is healthy, ask an operator for more slots.",
-            since=row.fired_at,
-        )
-    elif facts.awaited_target is not None or workers.running >= workers.slots:
-        yield Cause(
-            code="workers_full",
-            detail=f"The workers for {queue} have no free slot.{_holders(call, workers)}",
-            fix="Wait, or start another worker.",
-            since=row.fired_at,
-        )
+def _queued(call: Call, wait: WaitingRun, state: WaitState) -> Cause:
+    """Return the cause of a run that is in the queue of its tier, pool and kind."""
+    queue = f"tier {wait.tier}, pool {wait.pool}" + (f", {wait.kind} jobs" if wait.kind != "http" else "")
+    code, fix = state.worker_cause(wait), None
+    workers = state.workers(wait.tier, wait.pool, wait.kind)
+    if code == WaitCode.NO_WORKER and workers.out_of_service:
+        detail = f"No worker takes runs of {queue}; {workers.out_of_service} are out of service."
+        fix = "Put a worker back into service."
+    elif code == WaitCode.NO_WORKER:
+        detail = f"No worker takes runs of {queue}."
+        fix = f"Start a worker: {worker_command(wait.kind, wait.tier, wait.pool)}"
+    elif target := wait.awaited_target:
+        detail = f"Waiting for {target}, which gets no further slots for now.{_holders(call, workers)}"
+        fix = f"Check why {target} is slow or unreachable. If it is healthy, ask an operator for more slots."
+    elif code == WaitCode.WORKERS_FULL:
+        detail = f"The workers for {queue} have no free slot.{_holders(call, workers)}"
+        fix = "Wait, or start another worker."
     else:
-        yield Cause(code="queued", detail=f"The run is in the queue of {queue}.", since=row.fired_at)
+        detail = f"The run is in the queue of {queue}."
+    return Cause(code=code, detail=detail, fix=fix, since=wait.since)
 
 
 def _holders(call: Call, workers: wait_causes.Workers) -> str:
@@ -347,50 +345,47 @@ def _holders(call: Call, workers: wait_causes.Workers) -> str:
     return f" Slots in use: {describe_slot_holders(holders)}." if holders else ""
 
 
-def _behind_own_job(facts: _Facts) -> Cause:
+def _behind_own_job(facts: _Facts, since: datetime) -> Cause:
     if facts.overlap == Overlap.SKIP:
         detail = "Earlier runs of the job are late, and have not ended."
-        return Cause(code="overlap", detail=detail, since=facts.run.row.created_at, blocked_by=facts.earlier)
+        return Cause(code=WaitCode.OVERLAP, detail=detail, since=since, blocked_by=facts.earlier)
     return Cause(
-        code="overlap",
+        code=WaitCode.OVERLAP,
         detail="The job queues overlapping runs, and earlier runs have not ended.",
         fix="Cancel the earlier run if it hangs, or raise `concurrency.max` of the job.",
-        since=facts.run.row.created_at,
+        since=since,
         blocked_by=facts.earlier,
     )
 
 
-def _behind_limit(call: Call, facts: _Facts, limit: SharedLimit) -> Cause:
+def _behind_limit(call: Call, facts: _Facts, wait: WaitingRun, state: WaitState, code: WaitCode) -> Cause:
     """Return the cause of a run without a permit. The permits are stored in the partition of the team."""
-    if limit.is_paused:
-        return _PAUSED
-    home, key = home_of(call.namespace), limit.limit_key.partition("/")[2]
-    holders = call.transaction(home, lambda conn: wait_causes.permit_holders(conn, home, limit.limit_key))
+    team, home = call.namespace, home_of(call.namespace)
+    limit_key = f"{team}/" if code == WaitCode.TEAM_LIMIT or wait.limit_key is None else wait.limit_key
+    holders = call.transaction(home, lambda conn: wait_causes.permit_holders(conn, home, limit_key))
     blockers = [blocker for holder in holders if (blocker := _with_job_name(call, holder))]
-    ahead = "" if not limit.ahead else f" Runs ahead of it: {limit.ahead}."
-    if not key:
-        return Cause(
-            code="team_limit",
-            detail=f"The team {call.namespace} has reached its limit of concurrent runs.{ahead}",
-            fix=f"Cancel a run that hangs, or ask {call.settings.policy.quotas.contact} for a higher limit.",
-            since=facts.run.row.created_at,
-            blocked_by=blockers,
-        )
-    is_retry = bool(facts.run.attempts)
-    is_rate_limit = limit.per_minute is not None and (is_retry or len(blockers) < (limit.most or 1))
+    key = limit_key.partition("/")[2]
     limit_name = f'"{key}"' if not key.startswith(" ") else "the limit of this job"
-    in_use = f" ({limit.most} of {limit.most} in use)" if limit.most else ""
-    return Cause(
-        code="rate" if is_rate_limit else "shared_limit",
-        detail=f"Waiting for the rate of {limit_name} ({limit.per_minute} runs a minute).{ahead}"
-        if is_rate_limit
-        else f"Waiting for a free slot in {limit_name}{in_use}.{ahead}",
-        fix="Wait: a permit becomes available within a minute."
-        if is_rate_limit
-        else "Cancel a run that hangs, or raise the limit.",
-        since=facts.run.row.created_at,
-        blocked_by=blockers,
-    )
+    usage = state.permits(team).get(limit_key, PermitUsage())
+    contact = call.settings.policy.quotas.contact
+    if code == WaitCode.SHARED_LIMIT:
+        detail = f"Waiting for a free slot in {limit_name} ({usage.running} of {wait.max_running} in use)."
+        is_full = usage.running >= (wait.max_running or 0)
+        fix = "Cancel a run that hangs, or raise the limit." if is_full else _AWAIT_TURN
+    elif code == WaitCode.RATE:
+        detail = f"Waiting for the rate of {limit_name} ({wait.per_minute} runs a minute)."
+        fix = "Wait, or raise `concurrency.perMinute`."
+    elif state.is_quota_full(team):
+        detail = f"The team {team} has reached its limit of concurrent runs."
+        fix = f"Cancel a run that hangs, or ask {contact} for a higher limit."
+    elif state.is_quota_rate_reached(team):
+        detail = f"The team {team} has reached its limit of runs a minute."
+        fix = f"Wait, or ask {contact} for a higher limit."
+    else:
+        detail = f"Waiting for a permit under the quota of the team {team}, which has room."
+        fix = _AWAIT_TURN
+    ahead = f" Runs ahead of it: {facts.runs_ahead}." if facts.runs_ahead else ""
+    return Cause(code=code, detail=detail + ahead, fix=fix, since=wait.since, blocked_by=blockers)
 
 
 def _with_job_name(call: Call, holder: Blocker) -> Blocker | None:

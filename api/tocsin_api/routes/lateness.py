@@ -39,7 +39,7 @@ class LatenessPage(Out):
     items: list[LatenessMinuteOut] = Field(
         description=f"The last {lateness.MINUTES} minutes in chronological order, including the current one."
     )
-    waiting: int = Field(description="Number of late runs that are waiting now.")
+    waiting: int = Field(description="Number of runs that are late now.")
     lateness_sec: int = Field(description="Longest time that one of these runs has waited.")
     tolerance_sec: int = Field(description="Time that a run must have waited to count as late.")
     complete: bool = Field(

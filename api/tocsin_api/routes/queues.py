@@ -45,9 +45,10 @@ class QueueOut(Out):
     pool: str
     kind: str = Field(description="Kind of task, for queues that only some workers consume; otherwise empty.")
     names: list[str] = Field(description="Names of the queues in the broker.")
+    waiting: int = Field(description="Runs that wait for a worker, wherever their messages are.")
     messages: int = Field(description="Messages in the broker that are ready for a worker.")
     unacknowledged: int = Field(
-        description="Queued runs minus `messages`: a worker has received them, they are being published, "
+        description="`waiting` minus `messages`: the runs wait for a slot of a worker, they are being published, "
         "or they share the message of another run."
     )
     oldest_sec: float | None = Field(
@@ -86,9 +87,15 @@ def _view(broker: Any, use: QueueGroup, names: list[str], queued: QueuedRuns, wo
 
     messages = sum(depth(broker, name) or 0 for name in names)
     return serialize(
-        QueueOut, use, names=names, messages=messages, unacknowledged=max(0, queued.runs - messages),
-        oldest_sec=queued.age.total_seconds() if queued.runs else None, workers=workers,
-    )  # fmt: skip
+        QueueOut,
+        use,
+        names=names,
+        waiting=queued.runs,
+        messages=messages,
+        unacknowledged=max(0, queued.runs - messages),
+        oldest_sec=queued.age.total_seconds() if queued.runs else None,
+        workers=workers,
+    )
 
 
 OPERATIONS = (

@@ -13,7 +13,7 @@ from tocsin.model.access import Scope
 from tocsin.model.responses import Out
 from tocsin.store.cluster import teams
 from tocsin.store.run_sql import stuck
-from tocsin.store.runs import summary
+from tocsin.store.runs import summary, waiting
 from tocsin.store.shards.merged_lists import newest_first
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.workflows import waits
@@ -36,10 +36,11 @@ class TeamOut(Out):
     """Team that has jobs or workflows."""
 
     name: str
-    needs_attention: bool = Field(description="Whether one of the numbers is not zero.")
+    needs_attention: bool = Field(description="Whether `failed`, `stuck` or `delayed` is not zero.")
     failed: int = Field(description="Failed runs that were neither retried nor dismissed.")
     stuck: int = Field(description="Live workflows that have a `problem`.")
     delayed: int = Field(description="Runs that were due more than a minute ago and have not started.")
+    waiting: int = Field(description="All waiting runs, as in `GET /runs/waiting`.")
 
 
 class TeamPage(Out):
@@ -57,6 +58,7 @@ class _ShardCounts(NamedTuple):
     failed: Counter[str]
     stuck: Counter[str]
     delayed: Counter[str]
+    waiting: Counter[str]
     is_complete: bool
 
 
@@ -67,22 +69,28 @@ def index(call: Call) -> ApiResponse:
 
     def read(conn: Connection, partitions: list[int] | None) -> list[_ShardCounts]:
         delayed = summary.delayed_by_team(conn, partitions, database_now(conn) - PATIENCE)
+        waiting_runs = Counter(
+            run.team for run in waiting.of_shard(driver(conn), partitions or range(PARTITIONS))
+        )
         failed = teams.failures(driver(conn), partitions or range(PARTITIONS))
         workflows = teams.stuck_workflows(driver(conn), partitions or range(PARTITIONS), served)
         is_complete = (
             max(failed.total(), workflows.total()) < teams.MAX_COUNTED_RUNS
             and delayed.total() < summary.MAX_COUNTED_RUNS
+            and waiting_runs.total() < waiting.MAX_COUNTED_RUNS
             and stuck.reads_all_queued_runs(driver(conn))
         )
-        return [_ShardCounts(teams.names(driver(conn)), failed, workflows, delayed, is_complete)]
+        return [
+            _ShardCounts(teams.names(driver(conn)), failed, workflows, delayed, waiting_runs, is_complete)
+        ]
 
     parts, missing = newest_first(shards, read, lambda _: 0, len(shards.shards))
     incomplete = check_complete(missing, partial=call.query_as(TeamsQuery).partial)
     totals = {
         field: sum((getattr(part, field) for part in parts), Counter[str]())
-        for field in ("failed", "stuck", "delayed")
+        for field in ("failed", "stuck", "delayed", "waiting")
     }
-    troubled = set[str]().union(*totals.values())
+    troubled = {*totals["failed"], *totals["stuck"], *totals["delayed"]}
     healthy_teams = {name for part in parts for name in part.names} - troubled
     items = [
         serialize(

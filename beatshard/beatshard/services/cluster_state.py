@@ -8,7 +8,10 @@ counted less often.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from contextlib import nullcontext
+from typing import Any, TypeVar
 
 import psycopg
 
@@ -17,12 +20,17 @@ from beatshard.services.periodic_service import PeriodicService
 from tocsin.clock import monotonic
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
+from tocsin.model.wait import WaitCode
 from tocsin.store.cluster import state
 from tocsin.store.cluster.state import ClusterState, ShardState
 from tocsin.store.run_sql import stuck
+from tocsin.store.runs import waiting
+from tocsin.store.runs.waiting import WaitState
 from tocsin.store.shards import Shard, connect
+from tocsin.store.shards.connections import session_settings
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 READ_INTERVAL = 5.0  # seconds
 _PAUSE_FACTOR = 20  # minimum pause as a multiple of the duration of the last read
 _MAX_AGE = 60.0  # seconds after which a state is outdated and no longer reported
@@ -71,10 +79,33 @@ class StateReader(PeriodicService):
         with connect(shard.url, session=state.SESSION) as conn:
             partitions = self._settings.shards.partitions_of(shard)
             shard_state = state.read_shard(conn, partitions, self._settings.days_ahead, served)
+            shard_state.waiting = self._waiting_runs(shard, conn, partitions)
             self._states[shard.name] = (monotonic(), shard_state)
             if shard is self._loops[0].shard:
                 self._cluster = (monotonic(), state.read_cluster(conn))
         return shard_state
+
+    def _waiting_runs(
+        self, own_shard: Shard, conn: psycopg.Connection[Any], partitions: Collection[int]
+    ) -> Counter[tuple[str, str, WaitCode]]:
+        """Count the waiting runs by team, tier and cause; none if a shard that knows their causes fails."""
+
+        def run_in(shard: Shard, work: Callable[[psycopg.Connection[Any]], T]) -> T:
+            if any(loop.down for loop in self._loops if loop.shard == shard):
+                raise ShardUnavailableError(f"shard {shard.name} is unreachable")
+            connection = (
+                nullcontext(conn) if shard == own_shard else connect(shard.url, session=state.SESSION)
+            )
+            with connection as shard_conn, session_settings(shard_conn):
+                return work(shard_conn)
+
+        with session_settings(conn):
+            runs = waiting.of_shard(conn, partitions)
+        wait_state = WaitState(self._settings, run_in)
+        try:
+            return Counter((run.team, run.tier, wait_state.cause_of(run)) for run in runs)
+        except (psycopg.Error, ShardUnavailableError):
+            return Counter()
 
     def _served_queues(self) -> stuck.ServedQueues:
         """Return the queues of the workers; None without the first shard, so that the others are still reported."""

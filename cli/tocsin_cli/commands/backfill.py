@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
@@ -39,6 +40,11 @@ from tocsin_cli.watching import follow_backfills
 
 app = command_group("Run scheduled times of the past that never ran, or repeat them.")
 BackfillArgument = Annotated[str, typer.Argument(metavar="BACKFILL", help="ID of a backfill.")]
+Backfills = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="[BACKFILL]...", help="IDs; default: selected by options.", show_default=False),
+]
+_CHANGED_STATES = {"pause": ("running",), "resume": ("paused",), "cancel": ("running", "paused")}
 _ORDER = ("never", "failed", "cancelled", "skipped", "succeeded")
 _TABLES = (Format.TABLE, Format.WIDE)
 
@@ -165,7 +171,7 @@ class _Request:
         try:
             yield
         except Failure as failure:
-            if failure.exit_code is ExitCode.AUTH or failure.code in ("unreachable", "timeout"):
+            if _affects_all(failure):
                 raise
             if failure.problem_codes & {"no_schedule", "no_time"}:
                 note(f"{job}: no scheduled time in this range")
@@ -270,35 +276,118 @@ def get_backfill(
 
 
 @app.command("pause")
+@option_group("selection", batch_actions.job_filter)
 def pause_backfill(
-    backfill: BackfillArgument, reason: Reason = None, output: ResultOutput = None, server: Server = None
-) -> None:
-    """Pause a backfill; its unfinished runs continue."""
-    _change("pause", backfill, reason, output, server)
+    backfill: Backfills = None,
+    reason: Reason = None,
+    *,
+    selection: dict[str, Any],
+    expect: batch_actions.Expect = None,
+    yes: Yes = False,
+    output: ResultOutput = None,
+    server: Server = None,
+) -> int:
+    """Pause backfills, by ID or by their jobs; their unfinished runs continue."""
+    with Client(server) as client:
+        change = _Change(client, "pause", reason, output)
+        return change.apply(backfill or [], selection, expect=expect, yes=yes)
 
 
 @app.command("resume")
-def resume_backfill(backfill: BackfillArgument, output: ResultOutput = None, server: Server = None) -> None:
-    """Resume a paused backfill."""
-    _change("resume", backfill, None, output, server)
+@option_group("selection", batch_actions.job_filter)
+def resume_backfill(
+    backfill: Backfills = None,
+    *,
+    selection: dict[str, Any],
+    expect: batch_actions.Expect = None,
+    yes: Yes = False,
+    output: ResultOutput = None,
+    server: Server = None,
+) -> int:
+    """Resume paused backfills, by ID or by their jobs."""
+    with Client(server) as client:
+        change = _Change(client, "resume", None, output)
+        return change.apply(backfill or [], selection, expect=expect, yes=yes)
 
 
 @app.command("cancel")
+@option_group("selection", batch_actions.job_filter)
 def cancel_backfill(
-    backfill: BackfillArgument, reason: Reason = None, output: ResultOutput = None, server: Server = None
-) -> None:
-    """Cancel a backfill and its unfinished runs."""
-    _change("cancel", backfill, reason, output, server)
-
-
-def _change(
-    action: str, backfill: str, reason: str | None, output: Format | None, server: str | None
-) -> None:
+    backfill: Backfills = None,
+    reason: Reason = None,
+    *,
+    selection: dict[str, Any],
+    expect: batch_actions.Expect = None,
+    yes: Yes = False,
+    output: ResultOutput = None,
+    server: Server = None,
+) -> int:
+    """Cancel backfills and their unfinished runs, by ID or by their jobs."""
     with Client(server) as client:
-        body = {"reason": reason} if reason else {}
-        changed = client.post(f"/backfills/{_check_id(backfill)}/{action}", body)
-    note(f"{changed['backfillId']} is {changed['state']}")
-    emit_result(changed, output, name="backfillId")
+        change = _Change(client, "cancel", reason, output)
+        return change.apply(backfill or [], selection, expect=expect, yes=yes)
+
+
+@dataclass(frozen=True)
+class _Change:
+    """Pause, resume or cancellation of backfills."""
+
+    client: Client
+    action: str
+    reason: str | None
+    output: Format | None
+
+    def apply(self, ids: list[str], selection: dict[str, Any], *, expect: int | None, yes: bool) -> int:
+        """Change the named backfills or those of the matching jobs, and return the exit code. Raises Failure."""
+        if bool(ids) == bool(selection):
+            detail = "given both by ID and by options" if ids else "not selected"
+            fix = "pass IDs from `tocsin backfill list`, or options such as --label team=billing"
+            raise usage(f"backfills are {detail}", fix)
+        ids = list(dict.fromkeys(map(_check_id, ids)))
+        if len(ids) == 1:
+            emit_result(self._send(ids[0]), self.output, name="backfillId")
+            return ExitCode.OK
+        if selection:
+            backfills = self._matching(selection)
+            batch_actions.check_count("backfill", len(backfills), expect)
+            jobs = batch_actions.counted_names(sorted({item["jobName"] for item in backfills}), "job")
+            question = f"{self.action.capitalize()} {counted(len(backfills), 'backfill')} of {jobs}?"
+            if not backfills:
+                note("no backfills match")
+            elif expect is None and not confirm(question, yes=yes):
+                return ExitCode.NO
+            ids = [item["backfillId"] for item in backfills]
+        changed = [backfill for backfill in map(self._try_send, ids) if backfill]
+        emit_result(changed, self.output, name="backfillId")
+        return ExitCode.OK if len(changed) == len(ids) else ExitCode.NO
+
+    def _matching(self, selection: dict[str, Any]) -> list[dict[str, Any]]:
+        """Return the backfills of the matching jobs that the action would change. The jobs may be paused."""
+        states = _CHANGED_STATES[self.action]
+        backfills = [item for item in self.client.items("/backfills", None) if item["state"] in states]
+        job_ids = {job["jobId"] for job in self.client.items("/jobs", None, **selection)}
+        return [item for item in backfills if item["jobId"] in job_ids]
+
+    def _send(self, backfill: str) -> Any:
+        body = {"reason": self.reason} if self.reason else {}
+        changed = self.client.post(f"/backfills/{backfill}/{self.action}", body)
+        note(f"{changed['backfillId']} is {changed['state']}")
+        return changed
+
+    def _try_send(self, backfill: str) -> Any:
+        """Return the changed backfill, or report why it was refused and return None."""
+        try:
+            return self._send(backfill)
+        except Failure as failure:
+            if _affects_all(failure):
+                raise
+            note(f"{backfill}: {failure.message}; {failure.fix}")
+            return None
+
+
+def _affects_all(failure: Failure) -> bool:
+    """Return whether the requests for the other items would fail for the same cause."""
+    return failure.exit_code is ExitCode.AUTH or failure.code in ("unreachable", "timeout")
 
 
 def _check_id(backfill: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal
 
 import typer
@@ -11,7 +11,7 @@ from tocsin_cli import batch_actions
 from tocsin_cli.batch_actions import RunFilter
 from tocsin_cli.client import Client, job_path, run_path
 from tocsin_cli.exits import ExitCode, exit_for_run
-from tocsin_cli.failures import Failure, note, usage
+from tocsin_cli.failures import Failure, naming_flags, note, usage
 from tocsin_cli.flags import task_patch
 from tocsin_cli.job_zones import run_clock
 from tocsin_cli.options import (
@@ -41,7 +41,14 @@ from tocsin_cli.views.counts import counted
 from tocsin_cli.views.details import print_details
 from tocsin_cli.views.emit import emit
 from tocsin_cli.views.run_details import run_details
-from tocsin_cli.views.runs import GROUP_KEYS, last_traceback, progress, run_table, summary_table
+from tocsin_cli.views.runs import (
+    GROUP_KEYS,
+    last_traceback,
+    progress,
+    run_table,
+    summary_table,
+    waiting_table,
+)
 from tocsin_cli.views.tables import shown_run_id
 from tocsin_cli.views.times import Clock
 
@@ -59,12 +66,36 @@ TaskChanges = Annotated[
 ]
 
 
+@dataclass(frozen=True)
+class WaitFilter:
+    """Options that select waiting runs."""
+
+    waiting: Annotated[
+        bool,
+        typer.Option("--waiting", help="Runs that are due and have not begun, with what each waits for."),
+    ] = False
+    waits_for: Annotated[
+        str | None,
+        typer.Option(
+            "--waits-for", metavar="CAUSE", help="Waiting runs with these causes: rate,workers_full."
+        ),
+    ] = None
+    target: Annotated[
+        str | None, typer.Option("--target", help="Waiting runs with this host, image or function.")
+    ] = None
+    tier: Annotated[
+        str | None, typer.Option("--tier", help="Waiting runs of these tiers: critical,default.")
+    ] = None
+
+
 @app.command("list")
 @option_group("filters", RunFilter)
+@option_group("waits", WaitFilter)
 def list_runs(
     job: OptionalJob = None,
     *,
     filters: RunFilter,
+    waits: WaitFilter,
     limit: Limit = 20,
     output: Output = Format.TABLE,
     time: Time = TimeMode.RELATIVE,
@@ -74,6 +105,10 @@ def list_runs(
     """List runs, newest first. Without a job, list the runs of all jobs within the last day."""
     job = job_of(job, filters.job_option)
     with Client(server, team=team) as client:
+        if waits != WaitFilter():
+            runs = _waiting_runs(client, replace(filters, job_option=job), waits, limit)
+            emit(runs, output, name="runId", table=waiting_table(Clock(mode=time, now=client.now)))
+            return
         run_filter = _with_live_workflows(replace(filters, job_option=None).parameters(client))
         # This list also has the runs of a deleted job.
         if job and run_filter.keys() <= {
@@ -92,6 +127,20 @@ def list_runs(
         emit(runs, output, name="runId", table=run_table(run_clock(client, time), named=True))
         if client.more:
             note(f"showing {counted(limit, 'run')}; use --limit to see more")
+
+
+def _waiting_runs(client: Client, filters: RunFilter, waits: WaitFilter, limit: int) -> list[dict[str, Any]]:
+    """Return the runs that have waited longest. Raises Failure."""
+    job_filter = filters.parameters(client)
+    if job_filter.keys() - {"name", "owner", "label"}:
+        fix = "omit --status, --reason, --cause, --since, --from and --to; select causes with --waits-for"
+        raise usage("waiting runs cannot be selected by status, reason or time", fix)
+    query = {"cause": waits.waits_for, "target": waits.target, "tier": waits.tier}
+    with naming_flags({"?cause": "--waits-for", "?target": "--target", "?tier": "--tier"}):
+        runs = list(client.items("/runs/waiting", limit, **job_filter, **query))
+    if client.more:
+        note(f"showing {counted(limit, 'run')}; use --limit to see more")
+    return runs
 
 
 def _with_live_workflows(run_filter: dict[str, Any]) -> dict[str, Any]:

@@ -49,6 +49,21 @@ def run_table(clock: Clock, zone: str | None = None, *, named: bool = False) -> 
     return table_of(columns, wide=("STARTED", "FINISHED", "HTTP", *([] if named else ["JOB"])))
 
 
+def waiting_table(clock: Clock) -> Table:
+    """Return the table of waiting runs."""
+    columns: Columns = {
+        "RUN": "runId",
+        "JOB": "jobName",
+        "WAITS FOR": "cause",
+        "SINCE": clock.column("since"),
+        "TARGET": "target",
+        "TIER": "tier",
+        "POOL": "pool",
+        "SCHEDULED": clock.column("nominalTime"),
+    }
+    return table_of(columns, wide=("POOL", "SCHEDULED"))
+
+
 def scheduled_time(run: Item) -> str | None:
     """Return the scheduled time that the task of a run gets."""
     return run.get("keptTime") or run.get("nominalTime")

@@ -36,13 +36,18 @@ def status_details(report: Item, clock: Clock, link: str) -> Details:
     missed_columns: Columns = {"JOB": "jobName", "MISSED": "count", "LATEST": clock.column("lastTime")}
     causes = _items(report, "stuckCauses")
     cause_columns: Columns = {"PROBLEM": "title", "WORKFLOWS": "count", "CAUSE": "cause"}
-    team_columns: Columns = {"TEAM": "name", "FAILED": "failed", "STUCK": "stuck", "DELAYED": "delayed"}
+    team_columns: Columns = {
+        "TEAM": "name",
+        "FAILED": "failed",
+        "STUCK": "stuck",
+        "WAITING": lambda team: team.get("waiting", team["delayed"]),
+    }
     sections: dict[str, str | Cells | None] = {
         "Not checked": "\n".join(f"{section}: {error}" for section, error in report["errors"].items()),
         "Maintenance": _maintenance(report.get("maintenance", {}), clock),
         "Cluster": "\n".join(f"{item['seen']}\n  fix: {item['fix']}" for item in report["findings"]),
         **_table(f"Unresolved failures: {_total(report, 'failures')}", failure_columns, failures),
-        "Overdue runs": _waits(report.get("waits", {}), clock),
+        "Waiting runs": _waits(report.get("waits", {}), clock),
         **_table(f"Causes of stuck workflows: {_total(report, 'stuckCauses')}", cause_columns, causes),
         **_table("Stuck workflows", {"WORKFLOW": "workflowId", "PROBLEM": "problem"}, workflows),
         **_table("Open breaches of service levels", breach_columns, _items(report, "breaches")),
@@ -91,6 +96,11 @@ def _maintenance(state: Item, clock: Clock) -> str | None:
     return f"Scheduling was paused {clock.show(state['since'])}{reason}\n  fix: tocsin maintenance off"
 
 
+def _waiting_count(item: Item) -> int:
+    """Return the waiting runs of a page or group of `GET /waits`. The API of 0.6.0 counts only overdue runs."""
+    return int(item["waiting" if "waiting" in item else "count"])
+
+
 def _waits(page: Item, clock: Clock) -> str:
     lines = []
     if unfired := page.get("unfired"):
@@ -100,10 +110,10 @@ def _waits(page: Item, clock: Clock) -> str:
     for group in page.get("items", ()):
         oldest = f"oldest {shown_run_id(group['oldestRunId'])}, due {clock.column('oldestTime')(group)}"
         lines += [
-            f"{counted(group['count'], 'run')} of {_job_names(group)}; {oldest}",
+            f"{counted(_waiting_count(group), 'run')} of {_job_names(group)}; {oldest}",
             f"  {group['cause']['detail']}",
         ]
         lines += [f"  fix: {group['cause']['fix']}"] if group["cause"]["fix"] else []
-    if unlisted_count := page.get("count", 0) - sum(group["count"] for group in page.get("items", ())):
+    if unlisted_count := page.get("count") and _waiting_count(page) - sum(map(_waiting_count, page["items"])):
         lines.append(f"… and {counted(unlisted_count, 'run')} with other causes")
     return "\n".join(lines)

@@ -21,7 +21,7 @@ from tocsin_cli.dev.target import Target
 SIZE_LIMITS = {"document": 100_000, "script": 30_000, "stylesheet": 30_000}
 LISTS = (
     "", "runs", "runs?tab=unresolved", "jobs", "workflows", "calendar", "delayed", "system", "search?q=order",
-    "new-job", "start-workflow", "runs/unknown", "workflows?tab=stuck",
+    "new-job", "start-workflow", "runs/unknown", "workflows?tab=stuck", "runs?tab=waiting",
 )  # fmt: skip
 JOBS = ("nightly-close", "transform", "nightly-close/edit", "nightly-close/run", "nightly-close/backfills")
 RUNS = ("db-backup", "reconcile")
@@ -74,8 +74,8 @@ def test_front_page_shows_every_kind_of_trouble(console: Console) -> None:
         ("Unresolved failures", "KeyError in demo_workflows.checkout"),
         ("Stuck workflows", "the identity provider is down"),
         ("Stuck workflows", "refund-311"),
-        ("Delayed", "bank-import is paused"),
-        ("Delayed", "pool gpu"),
+        ("Waiting", "bank-import is paused"),
+        ("Waiting", "pool gpu"),
         ("Missed service levels", "settle"),
     ):
         expect(page.get_by_role("region", name=section)).to_contain_text(text)

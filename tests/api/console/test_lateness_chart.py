@@ -29,8 +29,9 @@ def test_chart_shows_when_runs_began_to_wait_and_that_it_is_over(console: Consol
             late_run(db, name, now - age * MINUTE, None)
         page.reload()
         began = (now - 40 * MINUTE).astimezone(ZoneInfo("Europe/Berlin"))
-        expect(chart.get_by_role("link", name="10 runs waiting now")).to_be_visible()
+        expect(chart.get_by_role("link", name="10 runs waiting")).to_be_visible()
         expect(chart.locator("time")).to_contain_text(f"{began:%H:%M}")
+        expect(chart.locator("[aria-current]")).to_have_text("1 hour")
         bars, track = (chart.locator(part).last.bounding_box() for part in (".late", ".track"))
         assert bars
         assert track
@@ -45,7 +46,10 @@ def test_chart_shows_when_runs_began_to_wait_and_that_it_is_over(console: Consol
             {"end": now - 15 * MINUTE, "job": job_id.removeprefix("job_")},
         )
     page.reload()
-    expect(chart).to_contain_text("None is waiting now")
+    expect(chart).to_contain_text("No run is late now")
     expect(chart.locator("time")).to_contain_text(f"{began + 25 * MINUTE:%H:%M}")
-    expect(chart.locator(".plots p")).to_have_text(["Lateness, peak 25 min", "Waiting runs, peak 10"])
+    expect(chart.locator(".plots p")).to_have_text(["Lateness, peak 25 min", "Late runs, peak 10"])
+    chart.get_by_role("link", name="15 minutes").click()
+    expect(chart.locator(".plots p").last).to_have_text("Late runs, peak 0")
+    assert "owner=late-team" in page.url
     expect(console.open("?owner=punctual-team").locator("#lateness")).to_contain_text("No run was")

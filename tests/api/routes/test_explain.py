@@ -253,7 +253,7 @@ def _limit_in_use(world: World) -> Asked:
     return occurrence
 
 
-@situation("team_limit", "limit of concurrent runs")
+@situation("team_limit", "quota of the team default, which has room")
 def _team_limit(world: World) -> Asked:
     occurrence = world.due()
     world.fire("default")

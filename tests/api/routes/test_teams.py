@@ -26,11 +26,20 @@ def test_each_team_has_its_failed_stuck_and_delayed_work(api: Api, settings: Set
         world.fire()
         api.db.execute("UPDATE runs SET created_at = created_at - interval '5 min' WHERE task_kind = 'http'")
         assert other.http.get("/waits").json()["count"] == 3
+        waiting = other.http.get("/runs/waiting").json()["count"]
+        assert waiting > 3, "it includes runs that are not overdue"
         assert other.http.get("/workflow-counts").json()["stuck"]["count"] == 2
     assert api.http.get("/teams").json() == {
         "items": [
-            {"name": OTHER_TEAM, "needsAttention": True, "failed": 1, "stuck": 2, "delayed": 3},
-            {"name": "default", "needsAttention": False, "failed": 0, "stuck": 0, "delayed": 0},
+            {
+                "name": OTHER_TEAM,
+                "needsAttention": True,
+                "failed": 1,
+                "stuck": 2,
+                "delayed": 3,
+                "waiting": waiting,
+            },
+            {"name": "default", "needsAttention": False, "failed": 0, "stuck": 0, "delayed": 0, "waiting": 0},
         ],
         "complete": True,
     }

@@ -28,8 +28,7 @@ def _grant(world: Workflows, settings: Settings) -> set[RunKey]:
 
 
 def _ahead(world: Workflows, keys: list[RunKey]) -> list[int | None]:
-    limits = (as_api(world.api.url, wait_causes.shared_limit, key) for key in keys)
-    return [limit and limit.ahead for limit in limits]
+    return [as_api(world.api.url, wait_causes.runs_ahead, key) for key in keys]
 
 
 @pytest.mark.slow

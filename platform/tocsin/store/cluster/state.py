@@ -15,6 +15,7 @@ from datetime import timedelta
 from psycopg import Connection
 
 from tocsin.model.status import Tier
+from tocsin.model.wait import WaitCode
 from tocsin.store.cluster import teams
 from tocsin.store.concurrency import queue
 from tocsin.store.concurrency.queue import WaitingRuns
@@ -78,6 +79,7 @@ class ShardState:
     failures: Counter[str] = field(default_factory=Counter)  # unresolved ones, by team
     stuck_workflows: Counter[str] = field(default_factory=Counter)  # by team
     awaiting_permit: list[WaitingRuns] = field(default_factory=list)  # runs that wait for a limit
+    waiting: Counter[tuple[str, str, WaitCode]] = field(default_factory=Counter)  # by team, tier and cause
     delayed: dict[str, int] = field(default_factory=dict)  # tasks that are not sent yet, by status
     oldest_delayed: float = 0.0  # time since the oldest of them was due, without the failed ones
     days_missing: int = 0  # days without partitions that maintenance should have created

@@ -277,7 +277,7 @@ def delayed_by_team(conn: Connection, partitions: list[int] | None, before: date
     """Count the runs that were due before a time and still wait, at most MAX_COUNTED_RUNS of all teams together."""
     recent.read_by_index(conn)
     run = live_runs.c
-    # A retry, an activity or a woken workflow has an old scheduled time, and the sweep renews `fired_at`.
+    # A retry, an activity or a woken workflow has an old scheduled time, and a node of 0.6.0 renews `fired_at`.
     is_unbegun = run.started_at.is_(None) & (run.task_kind != WORKFLOW) & (run.created_at < before)
     criteria = [
         jobs.c.deleted_at.is_(None),

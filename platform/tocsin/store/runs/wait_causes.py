@@ -8,16 +8,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
+import psycopg
 from sqlalchemy import Connection, and_, select, text
 
 from tocsin.config.queues import consumed
 from tocsin.ids import RunKey
 from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.cluster.workers import SlotHolder, read_slot_holders
-from tocsin.store.concurrency.sql import queue_order
-from tocsin.store.runs.manual import key_of, run_condition
+from tocsin.store.concurrency.permits import home_of
+from tocsin.store.concurrency.sql import COUNT, queue_order
+from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import jobs, live_runs, overflow, partitions, runs
 
 MAX_BLOCKING_RUNS = 5  # blocking runs to return
@@ -37,15 +39,12 @@ class Blocker:
     stands_for: datetime | None = None  # its scheduled time, if its key may have another one
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SharedLimit:
-    """Shared concurrency limit, and the position of a run in its queue."""
+class PermitUsage(NamedTuple):
+    """Use of one concurrency limit."""
 
-    limit_key: str  # namespace, a slash, and the key
-    most: int | None  # concurrent runs
-    per_minute: int | None
-    ahead: int
-    is_paused: bool  # a paused workflow gets no permit
+    running: int = 0  # runs with a permit
+    recent_runs: int = 0  # that count for the rate of the team
+    recent_attempts: int = 0  # that count for the rate of the limit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,37 +106,28 @@ def _blockers(conn: Connection, statement: Any) -> list[Blocker]:
 
 
 # Index: gate_queue_pkey, then gate_queue_requested.
-_SHARED = text(f"""
-SELECT q.gate,
-       CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{{concurrency,max}}')::int
-            WHEN j.gate IS NOT NULL AND j.definition #>> '{{concurrency,overlap}}' = 'queue' THEN j.max_running END,
-       (coalesce(r.own, j.definition) #>> '{{concurrency,perMinute}}')::int,
-       (SELECT count(*) FROM (SELECT FROM gate_queue o WHERE o.gate = q.gate
-          AND ({queue_order("o")}) < ({queue_order("q")}) LIMIT :most) ahead),
-       EXISTS (SELECT FROM workflow_inbox i WHERE i.partition_id = q.partition_id AND i.job_id = q.job_id
-               AND i.scheduled_at = q.scheduled_at AND i.kind = 'pause')
-FROM gate_queue q
-JOIN runs r ON r.partition_id = q.partition_id AND r.job_id = q.job_id AND r.scheduled_at = q.scheduled_at
-JOIN jobs j ON j.partition_id = q.partition_id AND j.job_id = q.job_id
-WHERE q.partition_id = :partition AND q.job_id = :job AND q.scheduled_at = :at
+_AHEAD = text(f"""
+SELECT (SELECT count(*) FROM (SELECT FROM gate_queue o WHERE o.gate = q.gate
+          AND ({queue_order("o")}) < ({queue_order("q")}) LIMIT :most) ahead)
+FROM gate_queue q WHERE q.partition_id = :partition AND q.job_id = :job AND q.scheduled_at = :at
 """)
 
 
-def shared_limit(conn: Connection, key: RunKey) -> SharedLimit | None:
-    """Return the shared limit that a run is waiting for, if any. `ahead` counts only runs in this database."""
+def runs_ahead(conn: Connection, key: RunKey) -> int | None:
+    """Return how many runs of this database get a permit before a run; None if the run waits for no permit."""
     parameters = {
         "partition": key.partition,
         "job": key.job_id,
         "at": key.scheduled_at,
         "most": MAX_RUNS_AHEAD,
     }
-    row = conn.execute(_SHARED, parameters).first()
-    if row is None:
-        return None
-    limit_key, most, per_minute, ahead, is_paused = row
-    return SharedLimit(
-        limit_key=limit_key, most=most, per_minute=per_minute, ahead=ahead, is_paused=is_paused
-    )
+    return conn.execute(_AHEAD, parameters).scalar()
+
+
+def permit_usage(conn: psycopg.Connection[Any], namespace: str) -> dict[str, PermitUsage]:
+    """Return the use of each limit of a team, counted as a node counts it when it grants permits."""
+    rows = conn.execute(COUNT, (home_of(namespace), f"{namespace}/"))
+    return {key: PermitUsage(running, first, first + further) for key, running, first, further in rows}
 
 
 # Index: permits_pkey, in the partition of the namespace.
@@ -180,19 +170,19 @@ def named(conn: Connection, blocker: Blocker, namespace: str) -> Blocker | None:
 
 
 # Reads the whole table, which has one row per worker.
-_WORKERS = text("""
+_WORKERS = """
 SELECT count(*) FILTER (WHERE duty = 'serving'), count(*) FILTER (WHERE duty <> 'serving'),
        coalesce(sum(slots) FILTER (WHERE duty = 'serving'), 0),
        coalesce(sum(running) FILTER (WHERE duty = 'serving'), 0), jsonb_agg(slot_holders)
-FROM workers WHERE expires_at > clock_timestamp() AND (queues IS NULL OR queues && CAST(:queues AS text[]))
-""")
+FROM workers WHERE expires_at > clock_timestamp() AND (queues IS NULL OR queues && %s::text[])
+"""
 
 
-def workers_of(conn: Connection, tier: str, pool: str, kind: str, spread: int) -> Workers:
+def workers_of(conn: psycopg.Connection[Any], tier: str, pool: str, kind: str, spread: int) -> Workers:
     """Return the workers for runs of this tier, pool and kind. Workers register in the first shard."""
     group = kind if kind in OWN_QUEUES else ""
     queues = consumed([tier], [pool], spread, [group])
-    serving, out, slots, running, columns = conn.execute(_WORKERS, {"queues": queues}).one()
+    ((serving, out, slots, running, columns),) = conn.execute(_WORKERS, (queues,)).fetchall()
     holders = [holder for holder in read_slot_holders(columns or ()) if holder.kind == group]
     return Workers(serving=serving, out_of_service=out, slots=slots, running=running, slot_holders=holders)
 
@@ -204,20 +194,6 @@ def awaited_target(run: Any) -> Any:
     """
     same_attempt = (overflow.c[name] == run.c[name] for name in ("job_id", "scheduled_at", "attempt"))
     return select(overflow.c.target).where(*same_attempt).correlate(run).scalar_subquery()
-
-
-def awaited_target_of(conn: Connection, key: RunKey) -> str | None:
-    """Return the `awaited_target` of one run."""
-    return conn.execute(select(awaited_target(runs)).select_from(runs).where(run_condition(key))).scalar()
-
-
-# Index: partitions_pkey.
-def is_unconfirmed(conn: Connection, key: RunKey, fired_at: datetime) -> bool:
-    """Return whether the broker has not confirmed the message of a run that was queued at `fired_at`."""
-    watermark = conn.execute(
-        select(partitions.c.watermark < fired_at).where(partitions.c.partition_id == key.partition)
-    ).scalar()
-    return bool(watermark)
 
 
 # Reads the whole table, which has one row per node. Members of ZooKeeper are not in it.
@@ -239,8 +215,8 @@ def owner_of(conn: Connection, partition: int) -> str | None:
     return owner
 
 
-def pool_and_overlap(conn: Connection, key: RunKey) -> tuple[str, str]:
-    """Return the pool and the overlap policy of a run's job. Index: jobs_pkey."""
+def overlap_of(conn: Connection, key: RunKey) -> str:
+    """Return the overlap policy of a run's job. Index: jobs_pkey."""
     this_job = and_(jobs.c.partition_id == key.partition, jobs.c.job_id == key.job_id)
-    pool, overlap = conn.execute(select(jobs.c.pool, jobs.c.overlap).where(this_job)).one()
-    return pool, overlap
+    overlap: str = conn.execute(select(jobs.c.overlap).where(this_job)).scalar_one()
+    return overlap
