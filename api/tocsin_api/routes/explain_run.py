@@ -27,10 +27,11 @@ from tocsin.store.cluster.workers import describe_slot_holders
 from tocsin.store.concurrency.permits import home_of
 from tocsin.store.dependencies import states, waits
 from tocsin.store.run_sql.held_runs import HELD_UNTIL
-from tocsin.store.runs import logs, wait_causes, waiting
+from tocsin.store.runs import logs, wait_causes, waiting, waiting_search
 from tocsin.store.runs.reading import Run
-from tocsin.store.runs.wait_causes import Blocker, PermitUsage
-from tocsin.store.runs.waiting import WaitingRun, WaitState
+from tocsin.store.runs.wait_causes import Blocker
+from tocsin.store.runs.wait_state import PermitUsage, WaitState, Workers
+from tocsin.store.runs.waiting import WaitingRun
 from tocsin.store.scheduled_times.occurrences import repair_command
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin_api.http.request import Call, Operation
@@ -125,11 +126,11 @@ def _facts(conn: Connection, call: Call, key: RunKey) -> _Facts:
     elif run.row.status == RunStatus.WAITING and run.row.reason != Reason.LIMIT:
         earlier = wait_causes.earlier_runs(conn, key)
     has_wait = not run.final and run.row.status != RunStatus.RUNNING
-    wait = waiting.of_run(conn, key, run.next_attempt_at) if has_wait else None
+    wait = waiting.of_run(driver(conn), key, run.next_attempt_at) if has_wait else None
     if has_wait and (wait is None or wait.status != run.row.status):
         # The run has changed between the two statements. A second change in so short a time is reported as it is.
         run = call.read_run(conn, key)
-        wait = waiting.of_run(conn, key, run.next_attempt_at)
+        wait = waiting.of_run(driver(conn), key, run.next_attempt_at)
     return _Facts(
         run=run,
         now=database_now(conn),
@@ -191,7 +192,7 @@ def _not_due(facts: _Facts) -> Cause | None:
 
 def _waiting(call: Call, facts: _Facts, wait: WaitingRun) -> Iterable[Cause]:
     """Yield the causes of a run that is due. The first one has the code that the list of waiting runs shows."""
-    state = WaitState(call.settings)
+    state = WaitState(call.settings, waiting_search.in_transaction)
     match code := state.cause_of(wait):
         case WaitCode.PAUSED:
             yield _PAUSED
@@ -334,7 +335,7 @@ def _queued(call: Call, wait: WaitingRun, state: WaitState) -> Cause:
     return Cause(code=code, detail=detail, fix=fix, since=wait.since)
 
 
-def _holders(call: Call, workers: wait_causes.Workers) -> str:
+def _holders(call: Call, workers: Workers) -> str:
     """Return a sentence about the targets with the most slots. Only operators see those of other teams."""
     holders = [
         holder

@@ -14,8 +14,9 @@ from tocsin.model.responses import Out
 from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import MAX_TARGET_CHARS
 from tocsin.model.wait import WAIT_TITLES, WaitCode
-from tocsin.store.runs import waiting
-from tocsin.store.runs.waiting import WaitingRun, WaitState
+from tocsin.store.runs import waiting, waiting_search
+from tocsin.store.runs.wait_state import WaitState
+from tocsin.store.runs.waiting import WaitingRun
 from tocsin_api.http.pagination import Cursor, Limit, Pager, check_complete
 from tocsin_api.http.query import CommaList, Flag
 from tocsin_api.http.request import Call, Operation
@@ -96,19 +97,19 @@ def index(call: Call) -> ApiResponse:
         raise invalid("?cause", "cause_not_due", detail, "list the runs with the status `scheduled`")
     after = pager.position(datetime, datetime, UUID)
     job_filter = query.job_filter(call.namespace)
-    result = waiting.search(
+    result = waiting_search.search(
         call.settings.shards, job_filter, limit=query.count_limit, tiers=query.tier, target=query.target
     )
     incomplete = check_complete(result.missing, partial=query.partial)
-    state = WaitState(call.settings)
+    state = WaitState(call.settings, waiting_search.in_transaction)
     matches = [(run, state.cause_of(run)) for run in result.runs]
     if query.cause:
         matches = [(run, cause) for run, cause in matches if cause in query.cause]
     return pager.respond(
         WaitingRunPage,
-        [(run, cause) for run, cause in matches if after is None or waiting.position(run) > after],
+        [(run, cause) for run, cause in matches if after is None or waiting_search.position(run) > after],
         lambda match: _view(*match),
-        lambda match: waiting.position(match[0]),
+        lambda match: waiting_search.position(match[0]),
         count=len(matches),
         complete=result.complete,
         causes=_counts(cause for _, cause in matches),

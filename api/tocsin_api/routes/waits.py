@@ -16,9 +16,10 @@ from tocsin.model.status import RunOrigin
 from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.model.wait import WAIT_TITLES, WaitCode
 from tocsin.store.jobs.listing import JobFilter
-from tocsin.store.runs import waiting
+from tocsin.store.runs import waiting_search
 from tocsin.store.runs.summary import MAX_NAMED_JOBS
-from tocsin.store.runs.waiting import WaitingRun, WaitState
+from tocsin.store.runs.wait_state import WaitState
+from tocsin.store.runs.waiting import WaitingRun
 from tocsin.store.scheduled_times import overdue
 from tocsin.store.shards.transactions import database_now
 from tocsin_api.http.pagination import check_complete
@@ -29,7 +30,7 @@ from tocsin_api.routes.explain_run import CauseOut, cause_view, causes_of
 
 PATIENCE = timedelta(minutes=1)  # shorter waits are normal
 MAX_CAUSES = 10  # each costs several statements
-MAX_COUNTED_RUNS = 2_000  # see `waiting.search`
+MAX_COUNTED_RUNS = 2_000  # see `waiting_search.search`
 _EXPLAINED_RUNS = 3  # tried for each cause, because the oldest run of a backlog is the next to start
 
 
@@ -94,9 +95,9 @@ def index(call: Call) -> ApiResponse:
     query, shards = call.query_as(WaitsQuery), call.settings.shards
     job_filter = JobFilter(namespace=call.namespace, owner=query.owner)
     before = call.first_shard(database_now) - PATIENCE
-    result = waiting.search(shards, job_filter, limit=MAX_COUNTED_RUNS)
+    result = waiting_search.search(shards, job_filter, limit=MAX_COUNTED_RUNS)
     incomplete = check_complete(result.missing, partial=query.partial)
-    state = WaitState(call.settings)
+    state = WaitState(call.settings, waiting_search.in_transaction)
     groups: defaultdict[object, _Group] = defaultdict(_Group)
     for run in result.runs:
         cause = state.cause_of(run)

@@ -25,7 +25,7 @@ from tocsin.store.cluster import state
 from tocsin.store.cluster.state import ClusterState, ShardState
 from tocsin.store.run_sql import stuck
 from tocsin.store.runs import waiting
-from tocsin.store.runs.waiting import WaitState
+from tocsin.store.runs.wait_state import WaitState
 from tocsin.store.shards import Shard, connect
 from tocsin.store.shards.connections import session_settings
 

@@ -1,6 +1,6 @@
 """Causes for which a live run waits, as `tocsin run why`, the console and the metrics name them. Pure.
 
-docs/internals/design.md lists the place that decides each wait. `store/runs/waiting.py` finds the cause of a run.
+docs/internals/design.md lists the place that decides each wait. `store/runs/wait_state.py` finds the cause of a run.
 """
 
 from __future__ import annotations

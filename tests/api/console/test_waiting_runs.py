@@ -19,6 +19,7 @@ from tests.api.console.accessibility import accessibility_faults
 from tests.api.console.conftest import Console
 from tests.support.command_line import tocsin
 from tests.support.paths import ROOT
+from tocsin_cli.exits import ExitCode
 
 pytestmark = pytest.mark.slow
 
@@ -109,4 +110,4 @@ def test_command_line_shows_the_same_backlog(console: Console) -> None:
     )
     assert [run[1:3] for run in runs] == [["warehouse-sync", "shared_limit"]] * 8
     code, _, stderr = tocsin("run", "list", "--tier", "urgent", **login)
-    assert (code, "--tier" in stderr) == (2, True)
+    assert (code, "--tier" in stderr) == (ExitCode.INVALID, True)

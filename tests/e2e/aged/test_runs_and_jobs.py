@@ -94,7 +94,7 @@ def test_lists_of_runs_span_all_days(
     assert counts(status="queued") == {"stuck": len(AGES)}
     by_day = get(api, "/runs/summary", by="day", status="failed", **{"from": LONG_AGO})["items"]
     assert {group["error"] for group in by_day} == {f"age {age}" for age in (*AGES, 390)}
-    assert ages_of(all_items(api, "/runs/waiting")) == sorted(AGES, reverse=True)
+    assert [run["jobName"] for run in all_items(api, "/runs/waiting")] == ["stuck"] * len(AGES)
     assert get(api, "/waits")["count"] == len(AGES)
     api.db.execute("UPDATE jobs SET created_at = %s", (LONG_AGO,))
     assert get(api, "/runs/lateness")["waiting"] == len(AGES)

@@ -1,4 +1,4 @@
-"""Data on why a run is waiting: earlier runs, its concurrency limit, and the workers of its queue.
+"""Runs that a run is waiting for: earlier runs of its job, and the runs under its concurrency limit.
 
 `tocsin_api.routes.explain_run` turns the data into messages. Each query selects a single run, job or concurrency
 limit and has a LIMIT.
@@ -8,17 +8,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
-import psycopg
 from sqlalchemy import Connection, and_, select, text
 
-from tocsin.config.queues import consumed
 from tocsin.ids import RunKey
-from tocsin.model.tasks.task_kinds import OWN_QUEUES
-from tocsin.store.cluster.workers import SlotHolder, read_slot_holders
-from tocsin.store.concurrency.permits import home_of
-from tocsin.store.concurrency.sql import COUNT, queue_order
+from tocsin.store.concurrency.sql import queue_order
 from tocsin.store.runs.manual import key_of
 from tocsin.store.schema.tables import jobs, live_runs, overflow, partitions, runs
 
@@ -37,25 +32,6 @@ class Blocker:
     since: datetime | None
     until: datetime | None = None  # end of the run
     stands_for: datetime | None = None  # its scheduled time, if its key may have another one
-
-
-class PermitUsage(NamedTuple):
-    """Use of one concurrency limit."""
-
-    running: int = 0  # runs with a permit
-    recent_runs: int = 0  # that count for the rate of the team
-    recent_attempts: int = 0  # that count for the rate of the limit
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Workers:
-    """Number of workers that consume a queue, and their slots."""
-
-    serving: int
-    out_of_service: int  # cordoned or draining
-    slots: int
-    running: int
-    slot_holders: list[SlotHolder]
 
 
 # Index: runs_limited.
@@ -124,12 +100,6 @@ def runs_ahead(conn: Connection, key: RunKey) -> int | None:
     return conn.execute(_AHEAD, parameters).scalar()
 
 
-def permit_usage(conn: psycopg.Connection[Any], namespace: str) -> dict[str, PermitUsage]:
-    """Return the use of each limit of a team, counted as a node counts it when it grants permits."""
-    rows = conn.execute(COUNT, (home_of(namespace), f"{namespace}/"))
-    return {key: PermitUsage(running, first, first + further) for key, running, first, further in rows}
-
-
 # Index: permits_pkey, in the partition of the namespace.
 _HOLDERS = text("""
 SELECT job_id, scheduled_at, granted_at FROM permits
@@ -167,24 +137,6 @@ def named(conn: Connection, blocker: Blocker, namespace: str) -> Blocker | None:
         )
     ).first()
     return row and Blocker(key=key, job_name=row.name, status=row.status, since=blocker.since)
-
-
-# Reads the whole table, which has one row per worker.
-_WORKERS = """
-SELECT count(*) FILTER (WHERE duty = 'serving'), count(*) FILTER (WHERE duty <> 'serving'),
-       coalesce(sum(slots) FILTER (WHERE duty = 'serving'), 0),
-       coalesce(sum(running) FILTER (WHERE duty = 'serving'), 0), jsonb_agg(slot_holders)
-FROM workers WHERE expires_at > clock_timestamp() AND (queues IS NULL OR queues && %s::text[])
-"""
-
-
-def workers_of(conn: psycopg.Connection[Any], tier: str, pool: str, kind: str, spread: int) -> Workers:
-    """Return the workers for runs of this tier, pool and kind. Workers register in the first shard."""
-    group = kind if kind in OWN_QUEUES else ""
-    queues = consumed([tier], [pool], spread, [group])
-    ((serving, out, slots, running, columns),) = conn.execute(_WORKERS, (queues,)).fetchall()
-    holders = [holder for holder in read_slot_holders(columns or ()) if holder.kind == group]
-    return Workers(serving=serving, out_of_service=out, slots=slots, running=running, slot_holders=holders)
 
 
 def awaited_target(run: Any) -> Any:
