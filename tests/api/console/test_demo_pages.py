@@ -138,6 +138,7 @@ def test_screenshots_of_the_manual_are_made(console: Console, tmp_path) -> None:
         assert page.goto(console.url + place).ok
         page.locator("pre").evaluate_all(_WITHOUT_PREFIX, f"{ROOT}/")
         page.screenshot(path=folder / f"console-{name}.png")
-    assert {image.name for image in images.glob("console-*.png")} == {
+    other_images = {"console-waiting.png"}  # made by test_waiting_runs.py, which has a backlog
+    assert {image.name for image in images.glob("console-*.png")} - other_images == {
         f"console-{name}.png" for name in SCREENSHOTS
     }
