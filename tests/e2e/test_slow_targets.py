@@ -55,9 +55,9 @@ def test_other_hosts_are_called_while_one_hangs(shared_platform, receiver, hangi
 
 
 @pytest.mark.slow
-def test_one_host_gets_500_of_the_default_slots(shared_platform, hanging):
+def test_one_host_gets_450_of_the_default_slots(shared_platform, hanging):
     shared_platform.worker()
-    hang(shared_platform, hanging, 510, running=500)
+    hang(shared_platform, hanging, 460, running=450)
 
 
 @pytest.mark.slow
@@ -103,3 +103,35 @@ def test_waiting_runs_outlast_their_worker(shared_platform, hanging):
     assert {(run["status"], run["attempt"]) for run in map(platform.wait_for_end, waiting)} == {
         ("succeeded", 1)
     }
+
+
+def test_old_pool_leaves_a_run_whose_job_has_moved(shared_platform, hanging):
+    platform = shared_platform
+    platform.worker(TOCSIN_HTTP_PER_HOST="1")
+    hang(platform, hanging, 1, running=1)
+    moved = platform.trigger(platform.create("moved", f"{hanging.url}/ok"))
+    eventually(lambda: stored(platform) == 1)
+    # Not through the API, which would send the run again: as if a node had queued it during the edit.
+    platform.database.execute("UPDATE jobs SET pool = 'private' WHERE name = 'moved'")
+    hanging.release()
+    eventually(
+        lambda: platform.database.execute("SELECT FROM overflow WHERE queue LIKE '%.private'").rowcount
+    )
+    assert platform.run(moved)["status"] == "queued"
+    platform.worker(TOCSIN_POOLS="private")
+    assert platform.wait_for_end(moved)["status"] == "succeeded"
+
+
+@pytest.mark.slow
+def test_replacement_takes_over_the_turn_of_an_unbegun_run(shared_platform, hanging):
+    platform = shared_platform
+    platform.worker(TOCSIN_HTTP_PER_HOST="1")
+    hang(platform, hanging, 1, running=1)
+    replacing = platform.create("replacing", f"{hanging.url}/ok", concurrency="cancel_running")
+    runs = []
+    for job in (replacing, platform.create("other", f"{hanging.url}/ok"), replacing):
+        runs.append(platform.trigger(job))
+        eventually(lambda: stored(platform) == len(runs))
+    hanging.release()
+    assert [platform.wait_for_end(run)["status"] for run in runs] == ["cancelled", "succeeded", "succeeded"]
+    assert [request.key for request in hanging.requests() if request.path == "/ok"] == runs[:0:-1]

@@ -231,7 +231,9 @@ def test_third_signal_ends_the_worker_immediately(
 def test_worker_consumes_the_configured_tiers(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
 ) -> None:
-    batch, critical = (table.run(table.job(f"{receiver.url}/ok")) for _ in range(2))
+    batch, critical = (
+        table.run(table.job(f"{receiver.url}/ok", tier=tier)) for tier in ("batch", "critical")
+    )
     worker = start_worker(broker_url, "--tier", "critical")
     worker.wait_for_line(r"tiers=critical pools=default$")
     publish = publisher(broker_url)

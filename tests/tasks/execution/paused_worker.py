@@ -24,8 +24,8 @@ from tocsin.ids import RunKey
 
 # Like a node, it skips locked rows: the worker's last heartbeat may lock them in another order.
 REAP = """
-UPDATE runs SET status = 'queued', attempt = attempt + 1, fired_at = clock_timestamp(), lease_owner = NULL,
-       lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
+UPDATE runs SET status = 'queued', tier = 'critical', attempt = attempt + 1, fired_at = clock_timestamp(),
+       lease_owner = NULL, lease_token = NULL, lease_expires_at = NULL, deadline_at = NULL
 WHERE (job_id, scheduled_at) IN (
     SELECT job_id, scheduled_at FROM runs WHERE status = 'running' AND (%s OR lease_expires_at < clock_timestamp())
     FOR UPDATE SKIP LOCKED

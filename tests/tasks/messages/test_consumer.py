@@ -17,7 +17,7 @@ from tests.support.rabbitmq import RabbitCluster, RabbitNode
 from tests.support.receiver import Receiver
 from tests.support.relay import Relay
 from tests.support.table import Table, publisher
-from tocsin.config.queues import DEAD, consumed
+from tocsin.config.queues import DEAD, consumed, parse_queue
 from tocsin.model.status import Tier
 
 pytestmark = pytest.mark.gate
@@ -127,6 +127,7 @@ def test_pools_and_slots_are_consumed_by_those_who_serve_them(
 ) -> None:
     """A worker of a pool leaves the others alone; one with a spread consumes the queue without a slot, too."""
     own_run, plain, foreign_run = (table.run(table.job(f"{receiver.url}/ok")) for _ in range(3))
+    table.conn.execute("UPDATE jobs SET pool = 'billing' WHERE job_id <> %s", (foreign_run.job_id,))
     publish = publisher(rabbitmq_vhost, pools="billing,default", queue_spread=2)
     publish(own_run, queue="tocsin.default.billing.1")
     publish(plain, queue="tocsin.default.billing")
@@ -147,7 +148,7 @@ def test_no_channel_has_more_consumers_than_amazon_mq_allows(
     publish = publisher(rabbitmq_vhost, queue_spread=6)
     queues = consumed(Tier, ["default"], 6)
     start_worker(rabbitmq_vhost, queue_spread=6)
-    keys = [table.run(table.job(f"{receiver.url}/ok")) for _ in queues]
+    keys = [table.run(table.job(f"{receiver.url}/ok", tier=parse_queue(queue)[0])) for queue in queues]
     for key, queue in zip(keys, queues, strict=True):
         publish(key, queue=queue)
     assert {table.wait(receiver, key, "succeeded", "failed") for key in keys} == {"succeeded"}

@@ -6,7 +6,7 @@ determines the index:
 
 - Unresolved failures are in a separate table: `dead_runs_pkey` for a few jobs, otherwise `dead_runs_newest`.
 - Queued and waiting runs are read from `live_runs`, by partial indexes: `runs_queued`, `runs_limited`,
-  `gate_queue_requested`. Blocked runs are in `upstream_waits`.
+  `gate_queue_order`. Blocked runs are in `upstream_waits`.
 - All other filters read the newest runs through `recent`.
 
 Weakness: for a team with many jobs and few failures, the unresolved failures of all teams are read.

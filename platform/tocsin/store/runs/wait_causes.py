@@ -81,7 +81,7 @@ def _blockers(conn: Connection, statement: Any) -> list[Blocker]:
     ]
 
 
-# Index: gate_queue_pkey, then gate_queue_requested.
+# Index: gate_queue_pkey, then gate_queue_order.
 _AHEAD = text(f"""
 SELECT (SELECT count(*) FROM (SELECT FROM gate_queue o WHERE o.gate = q.gate
           AND ({queue_order("o")}) < ({queue_order("q")}) LIMIT :most) ahead)

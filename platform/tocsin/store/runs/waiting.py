@@ -29,7 +29,7 @@ _QUEUED = "SELECT *, NULL::timestamptz AS fire_at FROM live_runs WHERE status = 
 # Index: runs_limited.
 _OVERLAPPING = """SELECT *, NULL::timestamptz AS fire_at FROM live_runs
 WHERE limited AND status = 'waiting' AND reason IS DISTINCT FROM 'limit'"""
-# Index: gate_queue_requested, runs_pkey.
+# Index: gate_queue_order, runs_pkey.
 _WITHOUT_PERMIT = f"""SELECT r.*, NULL::timestamptz AS fire_at FROM gate_queue q, {live_run_of("q")} r
 WHERE q.gate = ANY(%(limit_keys)s) AND r.status IN ('waiting', 'scheduled') AND r.reason = 'limit'"""
 # Reads the whole table `upstream_waits`, which has one row for each blocked run. Index: runs_pkey.

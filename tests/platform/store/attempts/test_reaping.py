@@ -129,6 +129,7 @@ def test_run_that_nobody_claims_is_published_again(bench: Bench) -> None:
     assert sweep(bench.conn, bench.owned, older_than=900).runs == []
     assert [run.attempt for run in sweep(bench.conn, bench.owned, older_than=300).runs] == [1]
     assert sweep(bench.conn, bench.owned, older_than=300).runs == []
+    assert bench.runs(job, "clock_timestamp() - fired_at > '10 minutes'") == [(True,)]
 
 
 def test_queue_without_workers_gets_no_further_copies(bench: Bench) -> None:

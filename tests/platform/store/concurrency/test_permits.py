@@ -17,6 +17,7 @@ from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.policy import WaitingRun, grant
 from tocsin.store.concurrency import permits, queue
+from tocsin.store.concurrency.holders import Holders
 from tocsin.store.shards import connect
 from tocsin.store.triggers.firing import FiringResult, fire
 
@@ -250,3 +251,37 @@ def test_permit_does_not_send_a_run_that_no_longer_waits_for_it(bench: Bench) ->
     bench.conn.execute(f"{set_status('scheduled')}, reason = NULL")
     queue.admit(bench.conn, [run.key])
     assert bench.triggers(job) == []
+
+
+def test_slow_node_does_not_release_a_run_that_has_given_up_its_permit(bench: Bench) -> None:
+    job = due(bench, key="host", max=1)
+    fired(bench)
+    (run,) = queue.heads(bench.conn, ["default/host"], 10).waiting
+    permits.grant_next(bench.conn, "default", [], [run], None)
+    held = permits.held(bench.conn, "default")
+    unreleased = Holders(held, queue.states(bench.conn, [run.key])).unreleased
+    queue.admit(bench.conn, [run.key], unreleased)
+    fired(bench)
+    assert queue.withdraw(bench.conn, [run.key], {run.key: run.limit_key}) == 1
+    queue.admit(bench.conn, [run.key], unreleased)
+    assert bench.runs(job, "status, attempt") == [("waiting", 0)]
+    assert Holders(held, queue.states(bench.conn, [run.key])).ended == held
+
+
+def test_permit_that_the_previous_release_has_ended_is_not_counted_forever(bench: Bench) -> None:
+    first, second = runs(*[("default/host", None, 1)] * 2)
+    permits.grant_next(bench.conn, "default", [], [first], None)
+    assert permits.grant_next(bench.conn, "default", [], [second], None) == []
+    bench.conn.execute("UPDATE permits SET ended = true")
+    assert permits.grant_next(bench.conn, "default", [], [second], None) == [second.key]
+
+
+def test_replacement_takes_over_the_place_in_the_queue_for_permits(bench: Bench) -> None:
+    base = bench.now().replace(microsecond=0) - timedelta(seconds=60)
+    schedule = {"everySec": 40, "anchor": base.isoformat()}
+    job = bench.job(base, schedule=schedule, concurrency={"overlap": "cancel_running"})
+    other = due(bench)
+    for _ in range(2):
+        fired(bench, teams=["*"])
+    assert bench.runs(job, "status") == [("cancelled",), ("scheduled",)]
+    assert [run.key.job_id for run in queue.heads(bench.conn, ["default/"], 10).waiting] == [job, other]

@@ -1,0 +1,186 @@
+"""Limits, tiers and overlap policies while queued runs cannot begin."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, WORKFLOW
+from tests.e2e.combined.test_live_edits import HOURLY, ONCE, edit, hours
+from tests.e2e.combined.test_waiting_runs import KEY, called_hours
+
+RATE = {"key": "partner", "perMinute": 2}
+
+
+def start_runs(tocsin, name, count):
+    for _ in range(count):
+        tocsin.clock.advance(SECOND)
+        tocsin.on(name, "POST", "/runs")
+    tocsin.settle()
+
+
+def calls_after(tocsin, *spans):
+    """Return the number of calls after each of these spans."""
+    counts = []
+    for span in spans:
+        tocsin.at(tocsin.clock.now + span)
+        counts.append(len(tocsin.calls))
+    return counts
+
+
+@pytest.mark.parametrize("fields", [{}, {"task": WORKFLOW}])
+def test_rate_counts_from_the_start_of_an_attempt(tocsin, fields):
+    tocsin.job("a", None, concurrency=RATE, **fields)
+    tocsin.has_worker = False
+    start_runs(tocsin, "a", 5)
+    assert calls_after(tocsin, 2 * MINUTE, 2 * MINUTE) == [0, 0]
+    tocsin.has_worker = True
+    assert calls_after(tocsin, SECOND, 59 * SECOND, 2 * SECOND, MINUTE + SECOND) == [2, 2, 4, 5]
+
+
+def test_rate_counts_a_late_retry_from_its_start(tocsin):
+    tocsin.job("a", None, "flaky", concurrency=RATE)
+    start_runs(tocsin, "a", 2)
+    tocsin.has_worker = False
+    tocsin.at(START + 2 * HOUR)
+    tocsin.at(START + 3 * HOUR)
+    start_runs(tocsin, "a", 2)
+    tocsin.has_worker = True
+    assert calls_after(tocsin, SECOND, 59 * SECOND, 2 * SECOND) == [4, 4, 6]
+
+
+def test_rate_counts_starts_that_no_node_has_seen_at_their_times(tocsin):
+    tocsin.job("a", None, concurrency=RATE)
+    start_runs(tocsin, "a", 2)
+    tocsin.clock.advance(MINUTE)
+    start_runs(tocsin, "a", 3)
+    assert len(tocsin.calls) == 4
+
+
+def test_rate_counts_the_start_of_a_run_that_is_repeated(tocsin):
+    tocsin.job("a", ONCE, "fail", concurrency={"perMinute": 1})
+    tocsin.at(START)
+    tocsin.redrive("a", START)
+    assert calls_after(tocsin, 30 * SECOND, 31 * SECOND) == [1, 2]
+
+
+def test_cancelled_run_returns_its_part_of_the_rate(tocsin):
+    tocsin.job("a", ONCE, concurrency={"perMinute": 1})
+    tocsin.has_worker = False
+    tocsin.at(START)
+    start_runs(tocsin, "a", 1)
+    tocsin.request("POST", f"/runs/{tocsin.run_id('a', START)}/cancel")
+    tocsin.has_worker = True
+    assert calls_after(tocsin, SECOND) == [1]
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("allow", {"perMinute": 1}),
+        ("allow", {"overlap": "queue"}),
+        ({"max": 3}, {"max": 1}),
+        (KEY | {"max": 3}, {"max": 1}),
+        (KEY | {"max": 3}, {"key": "other", "max": 1}),
+        (KEY | {"max": 3}, {"perMinute": 1}),
+    ],
+)
+def test_stricter_limit_applies_to_queued_runs(tocsin, old, new):
+    tocsin.job("a", HOURLY, "hang", concurrency=old)
+    tocsin.has_worker = False
+    hours(tocsin, 3)
+    assert tocsin.statuses("a") == ["queued"] * 3
+    edit(tocsin, "a", concurrency=new)
+    tocsin.has_worker = True
+    tocsin.settle()
+    assert called_hours(tocsin) == [0]
+    tocsin.behaviour["a"] = "succeed"
+    assert calls_after(tocsin, 2 * MINUTE, 2 * MINUTE)[-1] == 3
+    assert called_hours(tocsin) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("limit", [KEY, {"key": "partner", "perMinute": 1}])
+@pytest.mark.parametrize("fields", [{}, {"task": WORKFLOW}])
+def test_unbegun_run_gives_its_permit_to_a_higher_tier(tocsin, limit, fields):
+    tocsin.job("bulk", None, tier="batch", concurrency=limit, **fields)
+    tocsin.job("urgent", None, tier="critical", concurrency=limit)
+    tocsin.has_worker = False
+    start_runs(tocsin, "bulk", 2)
+    start_runs(tocsin, "urgent", 1)
+    assert (tocsin.statuses("urgent"), "queued" in tocsin.statuses("bulk")) == (["queued"], False)
+    tocsin.has_worker = True
+    calls_after(tocsin, SECOND, 2 * MINUTE, 2 * MINUTE)
+    assert [(call.job_name, call.lease.attempt) for call in tocsin.calls] == [
+        ("urgent", 1),
+        ("bulk", 1),
+        ("bulk", 1),
+    ]
+
+
+def test_run_keeps_its_permit_once_it_has_begun_or_against_its_own_tier(tocsin):
+    tocsin.job("begun", None, "hang", tier="batch", concurrency=KEY | {"max": 2})
+    for name in ("first", "second"):
+        tocsin.job(name, None, concurrency=KEY | {"max": 2})
+    start_runs(tocsin, "begun", 1)
+    tocsin.has_worker = False
+    start_runs(tocsin, "first", 1)
+    start_runs(tocsin, "second", 1)
+    assert [tocsin.statuses(name)[0] for name in ("begun", "first", "second")] == [
+        "running",
+        "queued",
+        "waiting",
+    ]
+
+
+def test_edit_of_the_tier_moves_a_run_ahead_in_the_queue_for_permits(tocsin):
+    for name in ("a", "b"):
+        tocsin.job(name, None, concurrency=KEY)
+    tocsin.has_worker = False
+    start_runs(tocsin, "a", 2)
+    start_runs(tocsin, "b", 1)
+    edit(tocsin, "b", tier="critical")
+    assert tocsin.statuses("b") == ["queued"]
+
+
+@pytest.mark.parametrize("concurrency", ["skip", "queue", "queue_one", "cancel_running", KEY])
+def test_unbegun_backfill_gives_its_place_to_a_scheduled_run(tocsin, concurrency):
+    tocsin.job("a", "0 0 * * *", tier="critical", concurrency=concurrency)
+    tocsin.has_worker = False
+    tocsin.backfill("a", START - 24 * HOUR)
+    tocsin.settle()
+    assert tocsin.statuses("a") == ["queued"]
+    tocsin.at(START)
+    assert tocsin.statuses("a") == ["waiting", "queued"]
+    tocsin.has_worker = True
+    tocsin.settle()
+    assert [(call.scheduled_at.day, call.lease.attempt) for call in tocsin.calls] == [(1, 1), (28, 1)]
+
+
+def test_waiting_scheduled_run_has_its_turn_before_an_older_backfill(tocsin):
+    tocsin.job("a", HOURLY, "hang", concurrency="queue")
+    tocsin.at(START)
+    tocsin.backfill("a", START - 2 * HOUR)
+    tocsin.settle()
+    tocsin.at(START + HOUR)
+    tocsin.behaviour["a"] = "succeed"
+    tocsin.settle()
+    starts = "SELECT extract(hour FROM scheduled_at AT TIME ZONE 'UTC') FROM runs ORDER BY started_at"
+    assert [hour for (hour,) in tocsin.db.execute(starts)] == [0, 1, 22]
+
+
+@pytest.mark.parametrize(
+    ("catch_up", "expected"),
+    [
+        ("all", [0, 1, 2, 3]),
+        ("latest", [0, 3]),
+        ("none", [0]),
+        ({"mode": "none", "window": "4h"}, [0, 1, 2, 3]),
+    ],
+)
+def test_catch_up_decides_under_skip_while_the_workers_are_busy(tocsin, catch_up, expected):
+    tocsin.job("a", HOURLY, concurrency="skip", catchUp=catch_up)
+    tocsin.has_worker = False
+    hours(tocsin, 4)
+    tocsin.has_worker = True
+    tocsin.at(START + 3 * HOUR + MINUTE)
+    assert called_hours(tocsin) == expected
+    assert tocsin.why("a", START + HOUR)["code"] == ("overlap" if 1 in expected else "missed")
