@@ -56,7 +56,14 @@ class Run:
 
     def turn(self):  # under a limit, a redriven workflow is a new request
         is_new = self.kind == "workflow" and len(self.all) > 1 and self.origin != "backfill"
-        return self.last.begin if is_new else self.key, self.key
+        return self.origin == "backfill", self.last.begin if is_new else self.key, self.key
+
+    def is_unbegun_backfill(self):  # it has the lowest tier
+        return self.origin == "backfill" and self.last.started == NEVER and self.state in ("queued", "recalled")
+
+    def withdraw(self, state, now):
+        self.last.waits.append(("late_worker" if self.state == "queued" else "limit", now))
+        self.last.state = state
 
 
 class Job:
@@ -96,13 +103,22 @@ class Job:
         return [run for run in runs if run.first.started != NEVER][-1:] if self.overlap == "skip" and not self.after else []
 
     def skip_overlapped(self, released, now):
-        """Skip the waiting runs that would have overlapped had the previous run started on time."""
+        """Skip the waiting runs that would have overlapped without the delay, and those that catch-up drops."""
         times = [run.at for run in released if run.fired]
         skipped = [run for other in (self.previous(times[0]) if times else ()) for run in self.counted("overlap")
                    if run.fired and not run.is_requested
                    and times[0] <= run.at < other.at + min(other.first.ended, now) - other.first.started]
         for run in skipped:
             run.last.state, run.last.reason, run.last.ended = "skipped", "overlap", now
+        for other in self.previous(times[0]) if times else ():
+            start = other.first
+            admitted = max([other.created, *(until for cause, until in start.waits if cause in ("overlap", "paused"))])
+            if start.started - admitted > MAX_PAUSE and start.started - start.begin > self.window:
+                missed = [run for run in self.counted("overlap") if run.fired and not run.is_requested
+                          and run.last.held == NEVER and times[0] <= run.at < start.started]
+                for run in {"all": [], "latest": missed[:-1], "none": missed}[self.catch_up]:
+                    run.last.state, run.last.reason, run.last.ended = "skipped", "missed", now
+                    skipped.append(run)
         return skipped
 
     def is_in_backlog(self, at, fresh):
@@ -113,7 +129,8 @@ class Job:
                    for run in (self.previous(times[0]) if times else ()))
 
     def release_next(self, now):  # a requested run has the turn of its request
-        waiting = sorted(self.counted("overlap"), key=lambda run: run.request if run.is_requested else (run.key,))
+        waiting = sorted(self.counted("overlap"), key=lambda run: (
+            run.origin == "backfill", run.request if run.is_requested else (run.key,)))
         for run in waiting[:1] if not self.counted(*ACTIVE) else ():
             run.released = now if run.released is None else run.released
 
@@ -154,6 +171,9 @@ class Model:
         if fields.keys() & {"paused", "deleted"}:
             self.stop_or_resume(job)
         for run in (run for run in job.runs.values() if run.state not in ENDED):
+            is_stricter = before[0] != (job.overlap != "allow", job.is_limited) != (False, False)
+            if is_stricter and run.state == "queued" and run.last.started == NEVER and not run.last.is_cancelled:
+                run.withdraw("due", self.now)
             if before[1] != (job.pool, job.kind) and run.state == "queued":
                 run.last.state, run.recalled = "recalled", self.now
             if before[0] != (job.overlap != "allow", job.is_limited):
@@ -281,7 +301,7 @@ class Model:
             if run.state == "failed":
                 target = f"{run.job.name}.example.com" if run.job.kind == "http" else "flows.simulated"
                 self.report_end(run, f"{'permanent' if run.kind == 'workflow' else run.last.reason} {target}")
-            elif run.last.is_notified or run.last.reason == "upstream":
+            elif run.last.is_notified or run.last.reason in ("upstream", "missed"):
                 self.report_end(run, run.last.reason)
         self.looks.append(self.now)
         for job in (job for job in self.jobs.values() if job.has_levels and not job.deleted):
@@ -318,8 +338,12 @@ class Model:
                 run.looked = self.now
             for job in sorted(jobs, key=lambda job: job.backfill_began):
                 self.step(job)
-            if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in (*ENDED, "permit", "held")):
-                self.permit = self.permit if self.permit in queue else min(queue, key=Run.turn)
+            is_contested = any(run.origin != "backfill" for run in self.runs("permit"))
+            if is_contested and self.permit and self.permit.state == "queued" and self.permit.is_unbegun_backfill():
+                self.permit.withdraw("permit", self.now)
+            free_in = (*ENDED, "permit", "held", "overlap")
+            if (queue := self.runs("permit")) and (self.permit is None or self.permit.state in free_in):
+                self.permit = min(queue, key=Run.turn)
                 self.permit.last.state = "permitted"
                 self.permit.last.waits.append(("limit", self.now))
 
@@ -377,6 +401,10 @@ class Model:
                     run.is_replaced = True
                     if run.state not in ("running", *ENDED):
                         self.end(run, "cancelled" if run.state in ACTIVE else "skipped", "replaced")
+        higher = [run for run in arriving + requested if run.origin != "backfill" and run not in skipped]
+        displaced = [run for run in job.counted(*ACTIVE) if run.is_unbegun_backfill()][::-1][: len(higher)]
+        for run in displaced:
+            run.withdraw("overlap", self.now)
         for run in (run for run in arriving if run.state == "overlap" and not job.counted(*ACTIVE)):
             self.send(run, "queued")
         waiting = [run for run in job.counted("overlap") if not run.is_requested]
@@ -393,9 +421,10 @@ class Model:
                 self.end(run, "skipped", {"skip": "overlap", "cancel_running": "replaced"}.get(job.overlap, "queue_full"))
             else:
                 self.send(run, "queued" if is_free and number == 0 else "overlap")
-        for run in sorted(requested, key=lambda run: job.overlap != "cancel_running" and run.state != "overlap"):
+        for run in sorted(requested, key=lambda run: (
+                run.origin == "backfill", job.overlap != "cancel_running" and run.state != "overlap")):
             self.send(run, "overlap" if job.counted(*ACTIVE) else "queued")
-        if skipped:
+        if skipped or displaced:
             job.release_next(self.now)
 
     def work(self):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.live_lookup import live_run_of
-from tocsin.store.run_sql.routing import TICKET, rank_of
+from tocsin.store.run_sql.routing import MAX_RUNNING, PER_MINUTE, TICKET, rank_of
 
 
 def queue_order(row: str) -> str:
@@ -38,14 +38,10 @@ SELECT job_id, scheduled_at FROM permits WHERE partition_id = %s AND gate = %s A
 
 # Whether the run `r` was sent and has not ended. It is in the queue if an edit gave its job a rate.
 IS_ACTIVE = "(r.finished_at IS NULL AND (r.status = 'queued' OR r.started_at IS NOT NULL))"
-# The `max` and `perMinute` of the run `r` of the job `j`; limits set by other jobs of the team do not count here.
-_LIMITS = """CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
-            WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END,
-       (coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int"""
 # Index: gate_queue_order, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Returns the first runs with
 # their limits. A paused workflow keeps its place, and lets the others pass.
 HEADS = f"""
-SELECT q.gate, q.job_id, q.scheduled_at, {_LIMITS},
+SELECT q.gate, q.job_id, q.scheduled_at, {MAX_RUNNING}, {PER_MINUTE},
        (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit' OR {IS_ACTIVE}) IS TRUE, r.created_at,
        coalesce(q.requested_at, q.scheduled_at), q.rank, q.ticket
 FROM unnest(%s::text[]) AS g (limit_key)
@@ -86,7 +82,7 @@ LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_i
 
 # Index: runs_pkey, jobs_pkey.
 LIMITS = f"""
-SELECT k.job_id, k.scheduled_at, {_LIMITS}
+SELECT k.job_id, k.scheduled_at, {MAX_RUNNING}, {PER_MINUTE}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 CROSS JOIN {live_run_of("k")} r
 CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j

@@ -14,6 +14,10 @@ ROUTE = "concat_ws('/', r.task_kind, r.tier, coalesce(r.own ->> 'pool', j.pool))
 LIMIT_KEY = """CASE WHEN j.gate IS NOT NULL
                     OR (%(teams)s::text[] && ARRAY['*', j.namespace] AND j.task_kind <> 'workflow')
                 THEN j.namespace || '/' || coalesce(j.gate, '') END"""
+# The limits of the run `r` of the job `j` under its key; those of other jobs with that key do not count for it.
+MAX_RUNNING = """CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
+    WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END"""
+PER_MINUTE = "(coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int"
 # Identity of the row `q` of `gate_queue`; see `store/concurrency`.
 TICKET = "q.xmin::text::int8"
 

@@ -18,7 +18,7 @@ from tocsin.model.status import RunStatus
 from tocsin.store.concurrency import queue
 from tocsin.store.run_sql.accounts import HAS_BEGUN
 from tocsin.store.run_sql.live_lookup import live_run_of
-from tocsin.store.run_sql.routing import POOL
+from tocsin.store.run_sql.routing import MAX_RUNNING, PER_MINUTE, POOL
 from tocsin.store.run_sql.targets import ADMISSION_TARGET_SQL
 from tocsin.store.shards.arrays import array
 
@@ -73,9 +73,8 @@ FIELDS = {
                       (SELECT due_at FROM gate_queue x WHERE {_SAME_RUN})) END""",
     "upstream_jobs": "CASE WHEN r.reason = 'upstream' THEN j.extras #>> '{after,jobs}' END",
     "limit_key": f"CASE WHEN r.reason = 'limit' THEN (SELECT gate FROM gate_queue x WHERE {_SAME_RUN}) END",
-    "max_running": """CASE WHEN r.own IS NOT NULL THEN (r.own #>> '{concurrency,max}')::int
-        WHEN j.gate IS NOT NULL AND j.definition #>> '{concurrency,overlap}' = 'queue' THEN j.max_running END""",
-    "per_minute": "(coalesce(r.own, j.definition) #>> '{concurrency,perMinute}')::int",
+    "max_running": MAX_RUNNING,
+    "per_minute": PER_MINUTE,
     "is_retry": f"{HAS_BEGUN} AND r.attempt > coalesce(r.past_attempts, 0)",
     "is_paused": f"""(r.task_kind = 'workflow' AND r.reason = 'limit'
         AND EXISTS (SELECT FROM workflow_inbox x WHERE {_SAME_RUN} AND x.kind = 'pause' OFFSET 0)) IS TRUE""",
