@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0073. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0074. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -102,10 +102,10 @@ CREATE TABLE triggers (
 -- (get); store/jobs/search.py (whole_jobs); store/jobs/sql.py (UPDATE); store/runs/backoff.py (_END);
 -- store/runs/cancellation.py (lock_run_triggers); store/runs/reading.py (_GET, assembled);
 -- store/scheduled_times/calendar.py (_NEXT_BY_JOB); store/service_levels/sql.py (LOCK); store/transitions/attempts.py
--- (_NEXT_RUN_IN); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/workflows.py (STOP_CHILDREN);
--- store/workflows/lost_requests.py (HAS_LOST_REQUEST); store/workflows/messages.py (_IS_WAITING);
--- store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py (CONTINUE); store/workflows/waits.py
--- (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
+-- (_NEXT_RUN_IN); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/queueing.py (WITHDRAW_PLACES);
+-- store/transitions/workflows.py (STOP_CHILDREN); store/workflows/lost_requests.py (HAS_LOST_REQUEST);
+-- store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py
+-- (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.
@@ -173,6 +173,7 @@ CREATE TABLE runs (
     sent_attempt integer,  -- attempt that was sent, and whose lease has expired
     sent_token uuid,  -- token of that lease, valid until a later copy begins
     delivery jsonb,  -- last reported state; see `model/delivery.py`
+    republished_at timestamptz,  -- when a node last sent its message again
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 ) PARTITION BY RANGE (scheduled_at);
 -- For store/runs/lateness.py (_LATE_INDEX_GAP, _older); store/schema/kept_runs.py (LATE, _IN_RETENTION).
@@ -183,10 +184,11 @@ CREATE INDEX runs_late ON runs (finished_at) WHERE (finished_at - scheduled_at) 
 -- store/transitions/details.py (SETTLE_QUEUED); store/transitions/edits.py (LIVE_TIMES);
 -- store/workflows/release_needs.py (_MOVED_ACTIVITIES); celery_beat/django_state.py (_UNSENT).
 CREATE INDEX runs_leased ON runs (partition_id, lease_expires_at) WHERE status = 'running';
--- For store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py (_RUNS); store/run_sql/overlap_queue.py
--- (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py (earlier_runs); store/runs/waiting.py
--- (_OVERLAPPING); store/transitions/cancellation.py (REPLACE, DROP_OLDEST); store/transitions/creation.py
--- (FIRE_IDLE); store/transitions/edits.py (LIVE_TIMES); store/triggers/sql.py (COUNT_LIVE).
+-- For store/attempts/forwarding.py (CURRENT); store/attempts/sql.py (JOBS_WITH_WAITING_RUNS); store/cluster/state.py
+-- (_RUNS); store/run_sql/overlap_queue.py (RELEASE_OF_JOBS); store/runs/summary.py; store/runs/wait_causes.py
+-- (earlier_runs); store/runs/waiting.py (_OVERLAPPING); store/transitions/cancellation.py (REPLACE, DROP_OLDEST);
+-- store/transitions/creation.py (FIRE_IDLE); store/transitions/edits.py (LIVE_TIMES); store/transitions/queueing.py
+-- (WITHDRAW_PLACES); store/triggers/sql.py (COUNT_LIVE).
 CREATE INDEX runs_limited ON runs (partition_id, job_id) WHERE limited AND (status = ANY (ARRAY['scheduled', 'waiting', 'queued', 'running']));
 -- For store/runs/lateness.py (_recent, _sample); store/runs/recent.py (_INDEXED); store/schema/kept_runs.py
 -- (IS_LIVE_SQL); store/schema/live_runs.py (_UNCOPIED).
@@ -257,6 +259,7 @@ CREATE TABLE old_live_runs (
     labels jsonb,
     release text,
     is_pinned boolean,
+    republished_at timestamptz,
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 -- For store/schema/live_runs.py (COLUMNS).
@@ -844,10 +847,13 @@ CREATE TABLE gate_queue (
     gate text NOT NULL,  -- key of the limit: `team/concurrency key`, or `team/` for a quota
     requested_at timestamptz,  -- gives the place in the queue; NULL: the scheduled time
     due_at timestamptz,  -- start of the wait; NULL: the scheduled time
+    rank smallint NOT NULL DEFAULT 1,  -- Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 -- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
 -- store/runs/summary.py; store/runs/wait_causes.py (_AHEAD); store/runs/waiting.py (_WITHOUT_PERMIT).
+CREATE INDEX gate_queue_order ON gate_queue (gate, rank, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
+-- For nodes of 0.6.0.
 CREATE INDEX gate_queue_requested ON gate_queue (gate, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
 
 -- Messages of queued runs that a worker could not admit.
@@ -861,6 +867,7 @@ CREATE TABLE overflow (
     target text NOT NULL,  -- that the run waits for; empty: it waits for any slot
     added_at timestamptz NOT NULL,
     taken_until timestamptz,  -- a worker is about to claim the run
+    hint text,  -- target that the message has named
     PRIMARY KEY (job_id, scheduled_at)
 );
 -- For store/attempts/overflow.py (LINES, TAKE).
@@ -876,6 +883,11 @@ CREATE TABLE permits (
     ended boolean NOT NULL DEFAULT false,  -- ended permits are kept while they count towards a rate
     rated boolean NOT NULL,  -- whether it counts towards a rate
     other_starts timestamptz[],  -- of retries and earlier permits of the run, which a rate counts too
+    -- Under a rate, the starts of the first attempt and of the latest retry; `infinity` until the attempt has begun.
+    -- NULL: `granted_at` counts
+    started_at timestamptz,
+    retried_at timestamptz,
+    ticket bigint,  -- `xmin` of the row in `gate_queue` for which it was last granted
     PRIMARY KEY (partition_id, gate, job_id, scheduled_at)
 );
 
