@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -31,6 +32,7 @@ from tocsin.store.runs.manual import key_of
 from tocsin.store.schema import days
 from tocsin.store.shards import Shard, connect, engine_for
 from tocsin.store.triggers import firing, partitions
+from tocsin.store.triggers.partitions import QueuedRun
 from tocsin.store.triggers.plans import PlanCache
 from tocsin_api.app import create_app
 
@@ -72,16 +74,12 @@ class Loop:
         """Do nothing, because the deployment fires in each of its turns."""
 
 
-class Deployment:
-    """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt.
-
-    A job with `task=WORKFLOW` behaves in the same way, but is never flaky.
-    """
+class ControlPlane(ABC):
+    """The API and the services of a node. A subclass adds the workers."""
 
     def __init__(self, settings: Settings, http: TestClient, clock: DrivenClock) -> None:
         self.settings, self.http, self.clock = settings, http, clock
         self.db = connect(settings.database_url)
-        self._worker = DrivenWorker(settings)
         self.loop = Loop(settings.shards.shards[0])
         self.requests: set[tuple[str, str]] = set()
         self._make_services([self.loop])
@@ -99,7 +97,6 @@ class Deployment:
 
     def reset(self) -> None:
         """Remove all data and set the clock back."""
-        self._worker.reset()
         tables = self.db.execute(
             "SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r'"
             " AND relname NOT IN ('partitions', 'shard_identity', 'alembic_version') AND pg_relation_size(oid) > 0"
@@ -110,19 +107,13 @@ class Deployment:
         )
         self.clock.set(START - HOUR)
         days.make_ahead(self.db, back=0, ahead=1)
-        self.behaviour: dict[str, Any] = self._worker.targets.behaviour
-        self.messages: list[Any] = []
-        self.calls: list[Claimed] = self._worker.targets.calls
-        self.has_worker, self.loop.halted = True, False
-        self.available = inf  # seconds for which the worker has been there
-        self._pools: dict[RunKey, str] = {}  # of the last message of each run; the worker serves `default`
+        self.loop.halted = False
         self.plans = PlanCache(retention=RETENTION_DAYS * DAY)
         self._own(home_of("default"))
 
     def close(self) -> None:
         for service in (*self.starters, self.levels, self.upkeep, self.notifier):
             service.close()
-        self._worker.close()
         self.db.close()
 
     def _own(self, partition: int) -> None:
@@ -133,32 +124,20 @@ class Deployment:
                 "UPDATE partitions SET watermark = '3000-01-01' WHERE partition_id = %s", (partition,)
             )
 
+    def own_job(self, name: str) -> None:
+        """Let the node serve a job that is about to be created."""
+        self._own(partition_of_name("default", name))
+
     def request(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
         response = self.http.request(method, path, json=body, params=query)
         assert response.is_success, response.text
         self.requests.add((method, path))
         return response.json() if response.content else None
 
-    def serve(self, name: str, behaviour: str) -> None:
-        """Let the node and the worker serve a job that is about to be created."""
-        self._own(partition_of_name("default", name))
-        self.behaviour[name] = behaviour
-
-    def job(self, name: str, schedule: Any, behaviour: str = "succeed", **fields: Any) -> Any:
-        self.serve(name, behaviour)
-        task = {"http": {"url": f"http://{name}.example.com/"}}
-        return self.request("POST", "/jobs", {"name": name, "schedule": schedule, "task": task, **fields})
-
     def apply(self, document: dict[str, Any]) -> Any:
         """Replace a job as `tocsin apply` does."""
         version = self.on(document["name"], "GET")["version"]
         return self.request("POST", "/jobs/apply", {"jobs": [{"job": document, "version": version}]})
-
-    def channel(self, name: str) -> None:
-        self._own(partition_of_name("default", name))
-        self.request(
-            "POST", "/jobs", {"name": name, "task": {"notice": {"webhook": "http://hook.example.com/"}}}
-        )
 
     def on(self, name: str, method: str, path: str = "", body: Any = None, **query: Any) -> Any:
         return self.request(method, f"/jobs/name:{name}{path}", body, **query)
@@ -169,6 +148,70 @@ class Deployment:
             "POST",
             "/backfills",
             {"from": first.isoformat(), "to": (last or first).isoformat(), **fields},
+        )
+
+    def node(self) -> None:
+        before = None
+        while (state := self.db.execute(_STATE).fetchall()[0]) != before:
+            before = state
+            while state[-1] and not self.loop.halted and self.fire():
+                pass
+            for service in self.starters:
+                service.run_round()
+
+    def fire(self) -> int:
+        """Fire one batch, and return the number of due triggers."""
+        teams = self.settings.policy.teams_with_run_quota
+        fired = firing.fire(self.db, self.plans, self.loop.epochs, limit=100, budget=2000, teams=teams)
+        self.publish(fired.runs)
+        return fired.due
+
+    @abstractmethod
+    def publish(self, runs: Sequence[QueuedRun]) -> None:
+        """Send the messages of queued runs to the workers."""
+
+
+class Deployment(ControlPlane):
+    """Jobs whose targets behave as `behaviour` says: `succeed`, `fail`, `hang`, or `flaky` for a failed first attempt.
+
+    A job with `task=WORKFLOW` behaves in the same way, but is never flaky.
+    """
+
+    def __init__(self, settings: Settings, http: TestClient, clock: DrivenClock) -> None:
+        self._worker = DrivenWorker(settings)
+        super().__init__(settings, http, clock)
+
+    def reset(self) -> None:
+        self._worker.reset()
+        super().reset()
+        self.behaviour: dict[str, Any] = self._worker.targets.behaviour
+        self.messages: list[Any] = []
+        self.calls: list[Claimed] = self._worker.targets.calls
+        self.has_worker = True
+        self.available = inf  # seconds for which the worker has been there
+        self._pools: dict[RunKey, str] = {}  # of the last message of each run; the worker serves `default`
+
+    def close(self) -> None:
+        self._worker.close()
+        super().close()
+
+    def publish(self, runs: Sequence[QueuedRun]) -> None:
+        self._pools |= {run.key: run.pool for run in runs}
+
+    def serve(self, name: str, behaviour: str) -> None:
+        """Let the node and the worker serve a job that is about to be created."""
+        self.own_job(name)
+        self.behaviour[name] = behaviour
+
+    def job(self, name: str, schedule: Any, behaviour: str = "succeed", **fields: Any) -> Any:
+        self.serve(name, behaviour)
+        task = {"http": {"url": f"http://{name}.example.com/"}}
+        return self.request("POST", "/jobs", {"name": name, "schedule": schedule, "task": task, **fields})
+
+    def channel(self, name: str) -> None:
+        self.own_job(name)
+        self.request(
+            "POST", "/jobs", {"name": name, "task": {"notice": {"webhook": "http://hook.example.com/"}}}
         )
 
     def run_for(self, name: str, at: datetime, **fields: Any) -> Any:
@@ -233,21 +276,6 @@ class Deployment:
             self.node()
         self.levels.run_round()
 
-    def node(self) -> None:
-        before = None
-        while (state := self.db.execute(_STATE).fetchall()[0]) != before:
-            before = state
-            while state[-1] and not self.loop.halted and self.fire():
-                pass
-            for service in self.starters:
-                service.run_round()
-
-    def fire(self) -> int:
-        """Fire one batch, and return the number of due triggers."""
-        fired = firing.fire(self.db, self.plans, self.loop.epochs, limit=100, budget=2000)
-        self._pools |= {run.key: run.pool for run in fired.runs}
-        return fired.due
-
     def notify(self) -> None:
         """Let the notifier work for 38 s unless it has nothing to do, and collect the messages of its runs."""
         days.make_ahead(self.db, back=0, ahead=0)
@@ -310,9 +338,9 @@ def inputs_of(claim: Claimed) -> dict[str, datetime | None]:
 
 
 @contextmanager
-def deployed(url: str, kind: type[Deployment] = Deployment) -> Iterator[Deployment]:
-    """Start a deployment on a migrated database, an hour before START."""
-    settings = Settings(database_url=url, retention_days=RETENTION_DAYS, days_ahead=2)
+def deployed(url: str, kind: type[ControlPlane] = Deployment, **options: Any) -> Iterator[Any]:
+    """Start a deployment on a migrated database, an hour before START. `options` are further settings."""
+    settings = Settings(database_url=url, retention_days=RETENTION_DAYS, days_ahead=2, **options)
     with connect(url) as conn:  # the days of the real clock would only slow down the planner
         days.drop_before(conn, (datetime.now(UTC) + 100 * DAY).date())
     with (

@@ -1,0 +1,1 @@
+"""Random sequences in which runs have to wait, and their judge."""

@@ -1,0 +1,82 @@
+"""Random sequences in which runs have to wait, judged by what their targets have received."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+import pytest
+
+from tests.e2e.combined.backlogs.cluster import SETTINGS, Cluster
+from tests.e2e.combined.backlogs.sequence import Sequence
+from tests.e2e.combined.deployment import deployed
+from tests.support import previous
+from tests.support.databases import Databases
+from tests.support.paths import ROOT
+
+FAULTS_OF_RELEASE_0_6 = {
+    "waits_after_outage",
+    "rate_exceeded",
+    "wrong_pool",
+    "waits_for_backfill",
+    "waits_for_lower_tier",
+    "host_reserve_used",
+    "starved",
+    "stale_time",
+    "untrue_oldest_wait",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(databases: Databases, template_database: str) -> Iterator[Cluster]:
+    name = databases.create(template=template_database)
+    with deployed(databases.server.url_of(name), Cluster, **SETTINGS) as deployment:
+        yield deployment
+    databases.drop(name)
+
+
+def check(cluster: Cluster, seeds: Iterable[int]) -> Counter[str]:
+    """Fail if a sequence breaks a rule; return the numbers of operations, checks and causes of waits."""
+    counts: Counter[str] = Counter()
+    reports = []
+    for seed in seeds:
+        sequence = Sequence(cluster, seed).run()
+        counts += sequence.judge.counts
+        if violations := sequence.judge.violations.values():
+            reports += [f"seed {seed}:", *sequence.log, *map(str, violations), ""]
+    assert not reports, "\n".join(reports)
+    return counts
+
+
+@pytest.mark.slow
+def test_few_sequences_break_no_rule(cluster: Cluster) -> None:
+    counts = check(cluster, range(5))
+    assert all(counts[name] for name in ("call", "slots", "limit", "overlap", "why", "oldest_wait")), counts
+
+
+def test_many_sequences_break_no_rule(cluster: Cluster, search_seed: int) -> None:
+    print(f"\n{dict(check(cluster, range(search_seed, search_seed + 60)))}")
+
+
+@pytest.mark.long
+def test_sequences_find_the_faults_of_release_0_6(databases: Databases) -> None:
+    name = databases.create()
+    # The first seeds save time. If the generator is changed, the search continues with the others.
+    seeds = map(str, (0, 3, 10, 16, 21, 92, *range(300)))
+    command = [sys.executable, "-m", "tests.e2e.combined.backlogs", databases.server.url_of(name), *seeds]
+    first_seeds: dict[str, int] = {}
+    with subprocess.Popen(
+        command, cwd=ROOT, env=os.environ | previous.unpack("a7d4fa77"), stdout=subprocess.PIPE
+    ) as process:
+        for result in map(json.loads, process.stdout):
+            first_seeds = dict.fromkeys(result["violations"], result["seed"]) | first_seeds
+            if first_seeds.keys() >= FAULTS_OF_RELEASE_0_6:
+                process.kill()
+                break
+    databases.drop(name)
+    print(f"\n{first_seeds}")
+    assert first_seeds.keys() >= FAULTS_OF_RELEASE_0_6
