@@ -39,6 +39,7 @@ class Counters:
     retried: int = 0
     awaiting_callback: int = 0
     cancelled: int = 0
+    skipped: int = 0
     lost: int = 0  # attempts whose lease was lost; their results were discarded
     store_errors: int = 0
 
@@ -47,6 +48,7 @@ _COUNTERS = {
     RunStatus.SUCCEEDED: "succeeded",
     RunStatus.FAILED: "failed",
     RunStatus.CANCELLED: "cancelled",
+    RunStatus.SKIPPED: "skipped",
     RunStatus.SCHEDULED: "retried",
     RunStatus.RUNNING: "awaiting_callback",
 }

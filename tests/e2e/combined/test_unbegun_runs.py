@@ -131,6 +131,18 @@ def test_run_keeps_its_permit_once_it_has_begun_or_against_its_own_tier(tocsin):
     ]
 
 
+def test_poison_run_that_waits_for_its_turn_keeps_its_permit_and_its_attempt(tocsin):
+    tocsin.job("bulk", None, tier="batch", concurrency=KEY | {"max": 2})
+    tocsin.job("urgent", None, tier="critical", concurrency=KEY)
+    tocsin.has_worker = False
+    start_runs(tocsin, "bulk", 1)
+    tocsin.db.execute("UPDATE runs SET attempt = 3, started_at = now(), reason = 'handed_over'")
+    start_runs(tocsin, "urgent", 1)
+    edit(tocsin, "bulk", concurrency={"max": 1})
+    runs = tocsin.db.execute("SELECT status, attempt FROM runs ORDER BY scheduled_at").fetchall()
+    assert runs == [("queued", 3), ("waiting", 0)]
+
+
 def test_edit_of_the_tier_moves_a_run_ahead_in_the_queue_for_permits(tocsin):
     for name in ("a", "b"):
         tocsin.job(name, None, concurrency=KEY)

@@ -191,7 +191,7 @@ def test_retry_that_waits_for_a_rate_follows_edits(tocsin: Deployment, patch, at
 @pytest.mark.slow
 @pytest.mark.parametrize("absent", ["worker", "node"])
 @pytest.mark.parametrize(("mode", "expected"), [("all", [0, 1, 2]), ("latest", [2]), ("none", [])])
-def test_catch_up_decides_under_skip(tocsin: Deployment, absent, mode, expected) -> None:
+def test_catch_up_decides_under_skip(tocsin: Deployment, caplog, absent, mode, expected) -> None:
     tocsin.job("a", HOURLY, concurrency="skip", catchUp=mode)
     tocsin.has_worker = False
     if absent == "worker":
@@ -200,6 +200,7 @@ def test_catch_up_decides_under_skip(tocsin: Deployment, absent, mode, expected)
     tocsin.has_worker = True
     tocsin.at(START + 2 * HOUR + MINUTE)
     assert called_hours(tocsin) == expected
+    assert "result_discarded" not in caplog.text
 
 
 def end_run(tocsin: Deployment, after: timedelta) -> None:

@@ -74,7 +74,7 @@ SELECT k.job_id, k.scheduled_at,
             ELSE (r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause'
                   OR r.status = 'waiting' AND r.reason IS NULL) IS TRUE END,
        {TICKET}, {accounts.HAS_BEGUN},
-       CASE WHEN r.status = 'queued' AND NOT {accounts.HAS_BEGUN} THEN {rank_of("r.tier")} END
+       CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN {rank_of("r.tier")} END
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN {live_run_of("k")} r ON true
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at

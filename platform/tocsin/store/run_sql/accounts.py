@@ -20,8 +20,11 @@ HAS_OWN_TIME = f"""(r.origin IN ('schedule', 'backfill') AND r.stands_for IS NUL
     OR {HAS_REQUESTED_TIME})"""
 # Whether a worker has begun the run `r`. The repair of a workflow has `started_at` from its creation.
 HAS_BEGUN = "(r.started_at IS NOT NULL AND r.attempt_started_at IS NOT NULL)"
+# Stricter than NOT HAS_BEGUN, which also holds for a poison run between its claim and its isolated start.
+IS_UNBEGUN = """(r.started_at IS NULL OR r.attempt_started_at IS NULL AND r.task_kind = 'workflow'
+    AND r.attempt <= 1 AND r.reason IS DISTINCT FROM 'handed_over')"""
 # Whether the run `r` is queued for its first attempt, and could wait for its limits again.
-IS_QUEUED_FOR_START = f"r.status = 'queued' AND NOT {HAS_BEGUN} AND NOT r.cancel_requested"
+IS_QUEUED_FOR_START = f"r.status = 'queued' AND {IS_UNBEGUN} AND NOT r.cancel_requested"
 WAS_PAUSED = """(r.account @> '[{"paused": true}]') IS TRUE"""
 # Whether the run `r` belongs to a backfill, was held by a pause, or is a workflow that was started with a `delay`.
 IS_LATE_ON_PURPOSE = f"""(r.origin = 'backfill' OR {WAS_PAUSED}

@@ -1,13 +1,13 @@
 """Statement that gives triggers to the waiting runs of jobs in turn, as many as their overlap policies allow."""
 
-from tocsin.store.run_sql.accounts import DUE_AT, HAS_BEGUN, HAS_REQUESTED_TIME
+from tocsin.store.run_sql.accounts import DUE_AT, HAS_REQUESTED_TIME, IS_UNBEGUN
 
 # Whether the run `r` is a requested run (`store/runs/requested_runs.py`), or repeats another run.
 IS_REQUESTED = f"""(r.past_attempts IS NOT NULL OR r.origin IN ('rerun', 'backfill') OR r.stands_for IS NOT NULL
     OR {HAS_REQUESTED_TIME})"""
 # Whether the run `r` of a backfill counts as active, although it has not begun.
 IS_UNBEGUN_BACKFILL = f"""r.origin = 'backfill' AND r.status IN ('queued', 'scheduled') AND r.attempt > 0
-    AND NOT {HAS_BEGUN}"""
+    AND {IS_UNBEGUN}"""
 # The runs of a backfill have the tier `batch`, and all others have that of their job `j`.
 _TURN = f"""r.origin = 'backfill' AND j.tier <> 'batch',
     CASE WHEN {IS_REQUESTED} THEN {DUE_AT} ELSE r.scheduled_at END, r.scheduled_at"""

@@ -29,7 +29,7 @@ REPLACE = f"""
 WITH others AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at,
            r.status = 'running' AND r.suspension IS NULL AS asked,
-           CASE WHEN r.status <> 'waiting' AND NOT {accounts.HAS_BEGUN} THEN coalesce((
+           CASE WHEN r.status <> 'waiting' AND {accounts.IS_UNBEGUN} THEN coalesce((
                SELECT coalesce(q.requested_at, q.scheduled_at) FROM gate_queue q WHERE q.partition_id = r.partition_id
                  AND q.job_id = r.job_id AND q.scheduled_at = r.scheduled_at), 'epoch') END AS place
     FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(newest)s::timestamptz[]) AS k (partition_id, job_id, newest)
