@@ -847,7 +847,7 @@ CREATE TABLE gate_queue (
     gate text NOT NULL,  -- key of the limit: `team/concurrency key`, or `team/` for a quota
     requested_at timestamptz,  -- gives the place in the queue; NULL: the scheduled time
     due_at timestamptz,  -- start of the wait; NULL: the scheduled time
-    rank smallint NOT NULL DEFAULT 1,  -- Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
+    rank smallint,  -- Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
 -- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
@@ -855,6 +855,7 @@ CREATE TABLE gate_queue (
 CREATE INDEX gate_queue_order ON gate_queue (gate, rank, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
 -- For nodes of 0.6.0.
 CREATE INDEX gate_queue_requested ON gate_queue (gate, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
+CREATE TRIGGER previous_release BEFORE INSERT OR UPDATE ON gate_queue FOR EACH ROW WHEN (new.rank IS NULL) EXECUTE FUNCTION rank_from_previous_release();
 
 -- Messages of queued runs that a worker could not admit.
 CREATE TABLE overflow (

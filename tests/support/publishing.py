@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 from collections import Counter
@@ -46,7 +47,8 @@ def arrived(url: str, *queues: str) -> Counter[str]:
         channel = connection.channel()
         for queue in queues or (QUEUES[Tier.DEFAULT],):
             while (message := channel.basic_get(queue, no_ack=True)) is not None:
-                counts[message.properties["correlation_id"]] += 1
+                first, keywords, _ = json.loads(message.body)
+                counts.update(run_id for run_id, _ in (first, *keywords.get("more", ())))
     return counts
 
 

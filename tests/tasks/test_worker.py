@@ -270,3 +270,16 @@ def test_queues_are_quorum_queues_and_nothing_else_is_declared(
     names = ("batch", "batch._quiet", "critical", "critical._quiet", "dead", "default", "default._quiet")
     assert tocsin == [[f"tocsin.{name}", "quorum"] for name in names]
     assert "delayed" not in listed
+
+
+@pytest.mark.slow
+def test_limit_per_host_holds_for_the_messages_of_the_previous_release(
+    broker_url: str, table: Table, receiver: Receiver, start_worker: Start
+) -> None:
+    job, publish = table.job(f"{receiver.url}/hold", concurrency="allow"), publisher(broker_url)
+    for _ in range(5):
+        publish(table.run(job))
+    start_worker(broker_url, http_per_host=2)
+    states = "SELECT count(*) FILTER (WHERE status = 'running'), (SELECT count(*) FROM overflow) FROM runs"
+    eventually(lambda: sum(table.conn.execute(states).fetchone()) == 5)
+    assert table.conn.execute(states).fetchone() == (2, 3)

@@ -103,7 +103,19 @@ class PermitGranter(PeriodicService):
         for shard, keys in self._groups(list(tickets), by_day=True):
             self._run_in(shard, partial(queue.admit, runs=keys, tickets=tickets))
         refused = [run for run in candidates if run.key not in granted and not run.has_permit]
-        return self._displace(namespace, holders, refused)
+        return self._displace(namespace, holders, refused) or self._pass_stalled(namespace, holders, refused)
+
+    def _pass_stalled(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
+        """Send runs to the end of the queue that use up the team's rate without beginning; return whether any did.
+
+        Otherwise one pool without a worker would stop the whole team.
+        """
+        rate, limit_key = self._settings.policy.quota_of(namespace).runs_per_minute, f"{namespace}/"
+        if rate is None or not (stalled := holders.stalled(refused, limit_key)):
+            return False
+        if self._run_at(permits.home_of(namespace), lambda conn: permits.recent_runs(conn, namespace)) < rate:
+            return False
+        return self._withdraw(dict.fromkeys(stalled, limit_key), to_end=True)
 
     def _displace(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
         """Send the unbegun runs back into the queue that keep higher tiers waiting; return whether there were any."""
@@ -128,14 +140,14 @@ class PermitGranter(PeriodicService):
             permits.home_of(namespace),
             lambda conn: permits.displaced(conn, namespace, unbegun, refused, *limits),
         )
-        limit_keys = {run.key: run.limit_key for run in displaced}
-        return (
-            sum(
-                self._run_in(shard, partial(queue.withdraw, runs=keys, limits=limit_keys))
-                for shard, keys in self._groups(list(limit_keys), by_day=True)
-            )
-            > 0
-        )
+        return self._withdraw({run.key: run.limit_key for run in displaced}, to_end=False)
+
+    def _withdraw(self, limit_keys: dict[RunKey, str], *, to_end: bool) -> bool:
+        counts = [
+            self._run_in(shard, partial(queue.withdraw, runs=keys, limits=limit_keys, to_end=to_end))
+            for shard, keys in self._groups(limit_keys, by_day=True)
+        ]
+        return any(counts)
 
     def _next_runs(self, limit_keys: set[str], holders: Holders) -> list[WaitingRun]:
         """Return the waiting runs that may get a permit.

@@ -29,6 +29,7 @@ from tocsin.store.attempts.overflow import Message
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
+from tocsin_tasks.execution import earlier_releases
 from tocsin_tasks.execution.admission import rank_of
 from tocsin_tasks.execution.attempts import Attempt, lease_seconds
 from tocsin_tasks.execution.context import GroupContext
@@ -129,6 +130,7 @@ class Claimer:
         offered = list(
             islice((d for d in self._waiting if not self._store.is_moving(d.key.partition)), self._batch)
         )
+        await earlier_releases.add_hints(offered, self._store)
         batch = self._admit(offered)
         self._throttle.batch_size, self._lines_size = len(batch), self._lines.size
         if batch:
@@ -225,17 +227,19 @@ class Claimer:
         outdated = [delivery for delivery in unclaimed if delivery.key.partition not in moved_partitions]
         self._counters.claimed += len(claimed_runs)
         self._counters.not_claimed += len(outdated)
-        for delivery in deliveries:
-            if delivery not in moved:
-                self._lines.acknowledge(delivery)
+        for key in claimed_runs:
+            self._lines.acknowledge(batch[key])
         is_starting = bool(self._unstarted)
         self._unstarted += [self._add_attempt(run, sent, batch[key]) for key, run in claimed_runs.items()]
         if not is_starting:
             self._start_attempts()
-        if moved:
-            await self._put_back(moved)
-        if outdated:
+        try:
             await self._forward(outdated)
+        finally:
+            for delivery in outdated:
+                self._lines.acknowledge(delivery)
+            if moved:
+                await self._put_back(moved)
 
     async def _forward(self, outdated: Sequence[Delivery]) -> None:
         """Free the slots of these messages, and replace the messages by the current ones; see `forwarding`.
@@ -244,7 +248,7 @@ class Claimer:
         """
         current: dict[RunKey, Message] = {}
         try:
-            if self._group.kind not in (WORKFLOW, ACTIVITY):
+            if outdated and self._group.kind not in (WORKFLOW, ACTIVITY):
                 current = await self._store.current_messages({d.key: d.attempt for d in outdated})
         finally:
             for delivery in outdated:

@@ -10,7 +10,8 @@ attempts begin.
 - down: the last of the PAUSES has not helped. All runs make their calls, and fail by their retry policy.
 - silent: connections hang. FIRST of them may be in progress, and each of the longest pauses adds a trial call.
 
-A new connection or any response closes the breaker.
+A new connection closes the breaker, and so does any response to a call that began after the last failure. An older
+call shows nothing: a server that shuts down still finishes its calls.
 A run that was already admitted waits up to WAIT_SECONDS for its turn, and is then returned without an attempt.
 
 Weakness: each worker learns the state of a host for itself.
@@ -23,6 +24,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from math import inf
 
 from tocsin import clock
 from tocsin_tasks.http.target import Origin
@@ -45,6 +47,7 @@ class _Host:
     opening: int = 0
     allowance: int = FIRST
     failures: int = 0  # in a row
+    failed_at: float = -inf  # or when a call last waited in vain
     pauses: int = 0  # begun since the last success
     pause: asyncio.TimerHandle | None = None
     has_trial: bool = False
@@ -110,10 +113,13 @@ class HostBreaker:
             raise
         self._ended(origin, host, failed=False)
 
-    def responded(self, origin: Origin) -> None:
-        """Close the breaker of an origin that has sent a response, also on an old connection."""
-        if (host := self._hosts.get(origin)) and (host.failures or host.is_silent):
+    def responded(self, origin: Origin, called_at: float) -> None:
+        """Close the breaker of an origin that has responded to a new call, also on an old connection."""
+        host = self._hosts.get(origin)
+        if host is not None and (host.pauses or host.is_silent) and called_at > host.failed_at:
             host.close()
+            # New connections are still unproven, so one failure opens the breaker again.
+            host.failures, host.allowance = TRIPS - 1, 1
             self._update(origin, host)
 
     async def _wait(self, origin: Origin, host: _Host, seconds: float) -> None:
@@ -128,7 +134,8 @@ class HostBreaker:
                 host.opening -= 1
             elif turn in host.waiting:
                 host.waiting.remove(turn)
-            host.is_silent |= isinstance(error, TimeoutError)
+            if isinstance(error, TimeoutError):
+                host.is_silent, host.failed_at = True, clock.monotonic()
             self._update(origin, host)
             if isinstance(error, TimeoutError):
                 raise HostUnavailableError from None
@@ -138,12 +145,13 @@ class HostBreaker:
         host.opening -= 1
         if failed:
             host.failures += 1
+            host.failed_at = clock.monotonic()
             host.allowance = FIRST
             if host.failures >= TRIPS and not host.pauses:
                 host.pauses = 1
         else:
             host.close()
-            host.allowance = min(2 * host.allowance, 1 << 20)
+            host.allowance = min(max(2 * host.allowance, FIRST), 1 << 20)
         self._update(origin, host)
 
     def _end_pause(self, origin: Origin, host: _Host) -> None:

@@ -218,7 +218,7 @@ class HttpRunner(Runner):
                 opening=opening,
                 on_connected=attempt.set_connected,
             )
-            self._breaker.responded(origin)
+            self._breaker.responded(origin, attempt.claimed_at)
             hop, redirects_left = response.next, redirects_left - 1
 
     def _opening(self, attempt: Attempt, origin: Origin) -> AbstractAsyncContextManager[None]:

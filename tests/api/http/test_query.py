@@ -29,6 +29,7 @@ from tocsin_api.routes.secrets import ForceQuery
 from tocsin_api.routes.service_levels import BreachQuery, LevelQuery
 from tocsin_api.routes.short_run_ids import ShortIdQuery
 from tocsin_api.routes.teams import TeamsQuery
+from tocsin_api.routes.waiting_runs import WaitingRunQuery
 from tocsin_api.routes.waits import WaitsQuery
 from tocsin_api.routes.workflows.releases import HistoriesQuery
 from tocsin_api.routes.workflows.workflow_actions import HistoryQuery
@@ -106,6 +107,7 @@ REFUSED = [
     (ShortIdQuery, "shortId=" + "x" * 101, None),
     (PositionQuery, "after=-1", None),
     (ItemQuery, "last=0", "last=1"),
+    (WaitingRunQuery, "cause=boredom", "cause=workers_full"),
     (NoQuery, "limit=5", ""),
 ]  # fmt: skip
 

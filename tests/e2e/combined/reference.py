@@ -173,7 +173,9 @@ class Model:
         for run in (run for run in job.runs.values() if run.state not in ENDED):
             is_stricter = before[0] != (job.overlap != "allow", job.is_limited) != (False, False)
             if is_stricter and run.state == "queued" and run.last.started == NEVER and not run.last.is_cancelled:
-                run.withdraw("due", self.now)
+                run.counted = job.overlap != "allow"
+                run.withdraw("overlap" if run.counted else "due", self.now)
+                continue
             if before[1] != (job.pool, job.kind) and run.state == "queued":
                 run.last.state, run.recalled = "recalled", self.now
             if before[0] != (job.overlap != "allow", job.is_limited):
@@ -182,6 +184,8 @@ class Model:
                     until = self.now if run.released is None else run.released
                     run.last.waits.append(("overlap" if run.state == "overlap" else "limit", until))
                     run.last.state, run.released = "due", None
+        if before[0] != (job.overlap != "allow", job.is_limited):
+            job.release_next(self.now)
         for run in job.runs.values() if fields.keys() & {"after", "paused"} else ():
             run.looked = self.now
             run.wait_until = (NEVER if job.paused else self.now + WAIT) if "paused" in fields else run.wait_until

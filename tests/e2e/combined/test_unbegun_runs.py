@@ -78,6 +78,8 @@ def test_cancelled_run_returns_its_part_of_the_rate(tocsin):
     [
         ("allow", {"perMinute": 1}),
         ("allow", {"overlap": "queue"}),
+        ("allow", {"overlap": "queue", "queueLimit": 1}),
+        ("allow", {"overlap": "queue_one"}),
         ({"max": 3}, {"max": 1}),
         (KEY | {"max": 3}, {"max": 1}),
         (KEY | {"max": 3}, {"key": "other", "max": 1}),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from math import inf
 
 from beatshard.firing import shard_loop
 from beatshard.services.cluster_state import StateReader
@@ -28,6 +29,8 @@ ACTIVE = {
     "replaced": ("hang", {"concurrency": "cancel_running"}),
     "complete": ("succeed", {"concurrency": "allow", "catchUp": "all"}),
     "limited": ("succeed", {"concurrency": {"key": "partner", "max": 50}}),
+    "rated": ("succeed", {"concurrency": {"key": "mail", "perMinute": 200}}),
+    "skipping": ("succeed", {"concurrency": "skip"}),
     "dependent": ("succeed", {"after": ["plain-{n}"]}),
     "flow": ("fail", {"task": WORKFLOW}),
 }
@@ -88,6 +91,7 @@ class Workload(Deployment):
         self.read_everything()
         self.change_jobs()
         self.recover_from_outages()
+        self.wait_for_busy_worker()
         self.clock.set(START + 5 * DAY)
         self.retain()
         self.run_other_services()
@@ -158,3 +162,16 @@ class Workload(Deployment):
         self.has_worker, self.available = True, 0
         self.at(START + 4 * HOUR + MINUTE)
         self.notify()
+
+    def wait_for_busy_worker(self):
+        """Let scheduled runs displace those of backfills, and miss times behind a late run."""
+        self.has_worker, self.available = False, inf
+        for name in ("retried-5", "limited-5"):
+            self.backfill(name, START - 10 * HOUR)
+        self.settle()
+        for hours in (5, 6, 7):
+            self.at(START + hours * HOUR)
+        self.request("POST", f"/runs/{self.run_id('limited-6', START + 7 * HOUR)}/cancel", {})
+        self.on("plain-5", "PATCH", body={"concurrency": {"perMinute": 10}})
+        self.has_worker = True
+        self.at(START + 7 * HOUR + MINUTE)

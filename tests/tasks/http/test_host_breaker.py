@@ -10,6 +10,7 @@ import pytest
 from tests.support.attempt import attempt, begun
 from tests.support.ports import reserve_port
 from tests.tasks.http.wire import until
+from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.security.egress import LOOPBACK
 from tocsin.store.attempts.records import Ending
@@ -45,6 +46,7 @@ def long_pauses(monkeypatch):
 def test_breaker_admits_single_runs_until_the_host_is_back_or_down(long_pauses, ending: str) -> None:
     async def main() -> None:
         breaker = HostBreaker((limits := {}).__setitem__)
+        began = clock.monotonic()
         await fail(breaker, TRIPS - 1)
         assert (breaker.down(), limits) == ([], {"dead": None})
         for _ in range(2):
@@ -56,7 +58,13 @@ def test_breaker_admits_single_runs_until_the_host_is_back_or_down(long_pauses, 
             async with breaker.opening(DEAD, "dead", inf):
                 pass
         elif ending == "response":
-            breaker.responded(DEAD)
+            breaker.responded(DEAD, called_at=began)
+            assert limits == {"dead": 1}
+            breaker.responded(DEAD, called_at=clock.monotonic())
+            assert limits == {"dead": None}
+            await fail(breaker, 1)
+            assert limits == {"dead": 0}
+            breaker.responded(DEAD, called_at=inf)
         else:
             await fail(breaker, 1)
             end_pause(breaker)

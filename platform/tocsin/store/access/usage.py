@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from sqlalchemy import Connection, TextClause, text
 
-from tocsin.store.concurrency.permits import home_of
+from tocsin.store.concurrency.permits import home_of, recent_runs
 from tocsin.store.jobs import JobRef
 from tocsin.store.schema.old_rows import ONE_OFF_SQL
 from tocsin.store.shards import Shard, ShardMap, spares, transactions
@@ -36,12 +36,6 @@ _LIVE = text("""
 SELECT count(*) FROM live_runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE r.status IN ('queued', 'running') AND r.task_kind <> 'workflow' AND j.namespace = :team
 """)
-# Index: permits_pkey.
-_STARTED = text("""
-SELECT count(*) FROM permits
-WHERE partition_id = :home AND starts_with(gate, :team_prefix)
-  AND granted_at > clock_timestamp() - interval '1 minute'
-""")
 
 
 def total(shards: Iterable[Shard], team: str, resource: Resource) -> int:
@@ -69,10 +63,9 @@ def live_runs(shards: ShardMap, team: str) -> int:
 
 
 def started_runs(shards: ShardMap, team: str) -> int:
-    """Return the number of runs of a limited team that started in the last minute. Raises ShardUnavailableError."""
-    parameters = {"home": home_of(team), "team_prefix": f"{team}/"}
+    """Return the number of runs of a limited team that count for its rate. Raises ShardUnavailableError."""
     return transactions.at(
-        shards, home_of(team), lambda conn, _: int(conn.execute(_STARTED, parameters).scalar_one())
+        shards, home_of(team), lambda conn, _: recent_runs(transactions.driver(conn), team)
     )
 
 

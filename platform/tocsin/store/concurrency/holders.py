@@ -68,6 +68,17 @@ class Holders:
         lower.sort(key=lambda permit: (permit.granted_at, permit.key.scheduled_at))
         return {permit: self._unbegun[permit] for permit in lower}
 
+    def stalled(self, waiting: Sequence[WaitingRun], limit_key: str) -> list[RunKey]:
+        """Return the runs that have not used a permit of this limit for a minute, while other jobs wait."""
+        old = {
+            permit.key: rank
+            for permit, rank in self._unbegun.items()
+            if permit.is_old and permit.limit_key == limit_key
+        }
+        stalled_jobs = {key.job_id for key in old}
+        ranks = {run.rank for run in waiting if run.key.job_id not in stalled_jobs}
+        return [key for key, rank in old.items() if rank in ranks]
+
     def rated_runs(self) -> list[RunKey]:
         """Return the runs whose starts a rate counts."""
         return list({permit.key for permit in self._held if permit.is_rated})

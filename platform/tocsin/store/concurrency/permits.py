@@ -27,6 +27,7 @@ class Permit:
     is_rated: bool = False
     is_retried: bool = False
     started_at: datetime | None = None  # of the latest granted attempt, as a rate counts it
+    is_old: bool = False  # granted more than a minute ago
 
 
 def home_of(namespace: str) -> int:
@@ -46,8 +47,9 @@ def held(conn: Connection, namespace: str) -> list[Permit]:
             is_rated=is_rated,
             is_retried=is_retried,
             started_at=started_at,
+            is_old=is_old,
         )
-        for limit_key, job, at, granted_at, ticket, is_rated, is_retried, started_at in rows
+        for limit_key, job, at, granted_at, ticket, is_rated, is_retried, started_at, is_old in rows
     ]
 
 
@@ -103,6 +105,11 @@ def displaced(
 ) -> list[WaitingRun]:
     """Return those of the unbegun holders that keep a waiting run of a higher tier from its permit."""
     return displace(waiting, list(holders.values()), *_usage(conn, namespace, holders, most, per_minute))
+
+
+def recent_runs(conn: Connection, namespace: str) -> int:
+    """Return the number of runs that count for the team's rate."""
+    return sum(first for _, _, first, _ in conn.execute(sql.COUNT, (home_of(namespace), f"{namespace}/")))
 
 
 def _usage(

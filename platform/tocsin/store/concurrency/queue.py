@@ -135,9 +135,14 @@ def admit(
     conn.execute(NOTIFY)
 
 
-def withdraw(conn: Connection, runs: Sequence[RunKey], limits: Mapping[RunKey, str]) -> int:
-    """Let runs wait for their limits again, unless they have begun; return their number."""
-    key_arguments = arguments(runs) | {"limit_keys": text_array(limits[key] for key in runs)}
+def withdraw(
+    conn: Connection, runs: Sequence[RunKey], limits: Mapping[RunKey, str], *, to_end: bool = False
+) -> int:
+    """Let unbegun runs wait for their limits again, in their old places or at the end; return their number."""
+    key_arguments = arguments(runs) | {
+        "limit_keys": text_array(limits[key] for key in runs),
+        "to_end": to_end,
+    }
     return conn.execute(Days.of_keys(runs).bind(queueing.WITHDRAW_PERMITS), key_arguments).rowcount
 
 

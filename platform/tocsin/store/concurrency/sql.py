@@ -115,7 +115,7 @@ LOCK = "SELECT pg_advisory_xact_lock(hashtext('tocsin permits'), hashtext(%s))"
 # Index: permits_pkey. Cost: the permits of the namespace.
 PERMITS = """
 SELECT gate, job_id, scheduled_at, granted_at, ticket, rated, retried_at IS NOT NULL,
-       nullif(coalesce(retried_at, started_at, granted_at), 'infinity')
+       nullif(coalesce(retried_at, started_at, granted_at), 'infinity'), granted_at < clock_timestamp() - interval '1 minute'
 FROM permits
 WHERE partition_id = %s AND starts_with(gate, %s) AND NOT ended
 """

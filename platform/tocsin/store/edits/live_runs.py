@@ -125,10 +125,11 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
     changed_runs = 0
     for statement, affected in (
         (KEEP_TASKS, [edit for edit in edits if edit.replaces_begun_task]),
+        (ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
+        # Afterwards, so that a new overlap policy drops no run that was accepted.
         (UNQUEUE, [edit for edit in edits if edit.may_hold_runs_back]),
         # A worker that is claiming a run has read the old task, so that run is sent again too.
         (RECALL, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
-        (ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
         (RANK_AGAIN, [edit for edit in edits if edit.old.tier != edit.new.tier]),
         (_REQUEST_PERMITS, [edit for edit in edits if edit.adds_rate_to_queue]),
     ):

@@ -858,7 +858,7 @@ gate_queue = Table(
     Column("requested_at", Instant),  # gives the place in the queue; NULL: the scheduled time
     Column("due_at", Instant),  # start of the wait; NULL: the scheduled time
     # Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
-    Column("rank", SmallInteger, nullable=False, server_default=text("1")),
+    Column("rank", SmallInteger),
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index(
         "gate_queue_order",

@@ -83,7 +83,7 @@ UPDATE gate_queue x SET rank = {rank_of("j.tier")}
 FROM free_places r JOIN jobs j USING (partition_id, job_id) CROSS JOIN {live_run_of("r")} run
 WHERE {SAME_RUN} AND run.own IS NULL AND run.origin <> 'backfill'
 """
-# Runs that have begun count for the new policy. The others become due again, and are admitted by the new policy or
+# Runs that were sent count for the new policy. The others become due again, and are admitted by the new policy or
 # limit.
 ADMIT_AGAIN = f"""
 WITH {EDITS}, free_triggers AS MATERIALIZED (

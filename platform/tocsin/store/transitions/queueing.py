@@ -172,7 +172,7 @@ WITH unbegun AS MATERIALIZED (
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
       AND ON_DAYS(r.scheduled_at)
     RETURNING r.partition_id, r.job_id, r.scheduled_at, k.limit_key, {rank_of("r.tier")},
-              CASE WHEN r.own IS NOT NULL THEN r.created_at END,
+              CASE WHEN %(to_end)s THEN clock_timestamp() WHEN r.own IS NOT NULL THEN r.created_at END,
               CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' THEN r.fired_at END
 )
 INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank, requested_at, due_at)

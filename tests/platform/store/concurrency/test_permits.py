@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -9,10 +10,13 @@ from uuid import UUID
 import pytest
 from pydantic import ValidationError
 
+from beatshard.services.permits import PermitGranter
 from tests.platform.store.calls import after_commit
 from tests.support.builder import TASK, Bench
+from tests.support.notified_team import FakeLoop
 from tests.support.run_states import set_status
 from tocsin.clock import from_micros
+from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
 from tocsin.model.policy import WaitingRun, grant
@@ -285,3 +289,34 @@ def test_replacement_takes_over_the_place_in_the_queue_for_permits(bench: Bench)
         fired(bench, teams=["*"])
     assert bench.runs(job, "status") == [("cancelled",), ("scheduled",)]
     assert [run.key.job_id for run in queue.heads(bench.conn, ["default/"], 10).waiting] == [job, other]
+
+
+def test_run_without_a_worker_does_not_keep_the_rate_of_its_team(
+    bench: Bench, database_url, tmp_path
+) -> None:
+    (policy := tmp_path / "policy.yaml").write_text("quotas: {default: {runsPerMinute: 1}}")
+    settings = Settings(database_url=database_url, policy_file=str(policy))
+    jobs = due(bench), due(bench)
+    loop = FakeLoop(settings.shards.shards[0], {permits.home_of("default"): 1})
+
+    def statuses() -> list[str]:
+        with closing(PermitGranter([loop], settings)) as granter:
+            for _ in range(3):
+                fired(bench, teams=["*"])
+                granter.run_round()
+        return [status for job in jobs for (status,) in bench.runs(job, "status")]
+
+    assert statuses() == ["queued", "waiting"]
+    assert permits.recent_runs(bench.conn, "default") == 1
+    bench.conn.execute("UPDATE permits SET granted_at = granted_at - interval '61 s'")
+    assert statuses() == ["waiting", "queued"]
+
+
+def test_run_that_the_previous_release_adds_to_the_queue_has_the_rank_of_its_tier(bench: Bench) -> None:
+    bench.job(tier="critical")
+    bench.conn.execute(
+        "INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, requested_at)"
+        " SELECT partition_id, job_id, at, 'default/host', nullif(at, now())"
+        " FROM jobs, unnest(ARRAY['epoch', now()]) AS at"
+    )
+    assert bench.conn.execute("SELECT rank FROM gate_queue ORDER BY 1").fetchall() == [(-1,), (0,)]

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from alembic import op
 
-from tocsin.store.schema import indexes
+from tocsin.store.schema import functions, indexes
+from tocsin.store.shards.transactions import driver
 
 revision = "0074"
 down_revision = "0073"
@@ -32,7 +33,13 @@ def upgrade() -> None:
             "ALTER TABLE permits ADD IF NOT EXISTS started_at timestamptz,"
             " ADD IF NOT EXISTS retried_at timestamptz, ADD IF NOT EXISTS ticket bigint"
         )
-        op.execute("ALTER TABLE gate_queue ADD IF NOT EXISTS rank smallint NOT NULL DEFAULT 1")
+        op.execute("ALTER TABLE gate_queue ADD IF NOT EXISTS rank smallint")
+        functions.install(driver(op.get_bind()), "rank_from_previous_release")
+        op.execute(
+            "CREATE OR REPLACE TRIGGER previous_release BEFORE INSERT OR UPDATE ON gate_queue FOR EACH ROW"
+            " WHEN (NEW.rank IS NULL) EXECUTE FUNCTION rank_from_previous_release()"
+        )
+        op.execute("UPDATE gate_queue SET rank = NULL WHERE rank IS NULL")  # the trigger sets it
     indexes.create(
         "gate_queue_order",
         "gate_queue (gate, rank, coalesce(requested_at, scheduled_at), scheduled_at, job_id)",
