@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 from kombu import Connection
 
+from beatshard.publishing.bundles import MAX_RUNS
 from beatshard.publishing.rabbitmq import RabbitPublisher
 from tests.support.patience import PATIENCE
 from tests.support.publishing import arrived, hand_in, listening, publishing, some_runs
@@ -76,7 +77,7 @@ def test_refused_message_is_sent_again_until_it_is_taken_and_holds_up_no_other(
     rabbitmq_node.ctl(
         "set_policy", "-p", vhost, "full", f"^{QUEUES[Tier.DEFAULT]}$", policy, "--apply-to", "queues"
     )
-    runs = some_runs(500)
+    runs = some_runs(500 * MAX_RUNS)
     done = hand_in(publisher, runs)
     assert not done.wait(1.0), "the queue is full, so nothing may be confirmed"
     assert hand_in(publisher, some_runs(100, pool="others")).wait(PATIENCE), (
