@@ -20,8 +20,10 @@ from enum import Enum
 from itertools import takewhile
 from typing import Any
 
+from amqp import Channel
+
 from tocsin_tasks.messages import redis_batches
-from tocsin_tasks.messages.frames import DirectMessage, corked
+from tocsin_tasks.messages.frames import corked
 
 logger = logging.getLogger(__name__)
 
@@ -136,11 +138,11 @@ class Acknowledgements:
         newest = []
         if getattr(self._channel, "ack_emulation", False):  # only Redis has this attribute
             self._send_to_redis(verdicts)
-        for unsettled in self._unsettled.values():
+        for channel, unsettled in self._unsettled.items():
+            if not isinstance(channel, Channel):  # only AMQP has cumulative acks
+                continue
             settled_first = takewhile(verdicts.__contains__, unsettled)
-            covered = [
-                m for m in settled_first if verdicts[m] is Verdict.ACK and isinstance(m, DirectMessage)
-            ]
+            covered = [m for m in settled_first if verdicts[m] is Verdict.ACK]
             for message in covered:
                 del verdicts[message], unsettled[message]
             newest += covered[-1:]

@@ -25,8 +25,8 @@ from celery.exceptions import WorkerShutdown
 from celery.worker import state
 from celery.worker.consumer import Consumer
 
-from tocsin.config.queues import TASK_PREFIX, is_amqp
-from tocsin_tasks.messages import event_connection, frames, redis_batches, strategy
+from tocsin.config.queues import is_amqp
+from tocsin_tasks.messages import event_connection, frames, redis_batches
 from tocsin_tasks.messages.channels import ChannelConsumers
 from tocsin_tasks.messages.strategy import record_dead_message
 
@@ -39,8 +39,6 @@ logger = logging.getLogger(__name__)
 
 class TocsinConsumer(Consumer):  # type: ignore[misc]
     """Celery's consumer without gossip, mingle and delayed delivery."""
-
-    _takers: dict[int, frames.Take]  # by channel
 
     class Blueprint(Consumer.Blueprint):  # type: ignore[misc]
         """Steps of the consumer."""
@@ -67,12 +65,9 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
             raise
         # Quorum queues refuse a global prefetch count, which Celery before 5.5 would set.
         connection.transport.qos_semantics_matches_spec = lambda _: True
-        take = None
         if is_amqp(self.app.settings.broker_urls[0]):
-            self._takers, take = {}, self._take
-            self._add_taker(connection.default_channel)
             self.app.amqp.Consumer = partial(ChannelConsumers, on_channel=self._prepare_channel)
-        read = frames.reader(connection.connection, take)
+        read = frames.reader(connection.connection)
         if read is not None and self.hub:
             self.hub.add_reader(connection.connection.sock, read)  # instead of kombu's
         elif connection.transport.driver_type == "amqp":
@@ -101,15 +96,6 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
     def _prepare_channel(self, channel: Any) -> None:
         channel.basic_qos(0, self.initial_prefetch_count, False)
         self.app.acks.add_channel(channel)
-        self._add_taker(channel)
-
-    def _add_taker(self, channel: Any) -> None:
-        kinds = {name.removeprefix(TASK_PREFIX) for name in self.app.tasks if name.startswith(TASK_PREFIX)}
-        self._takers[channel.channel_id] = strategy.frame_handler(channel, self.app.submit, frozenset(kinds))
-
-    def _take(self, channel: int, arguments: bytes, header: bytes, body: bytes) -> bool:
-        take = self._takers.get(channel)
-        return take is not None and take(channel, arguments, header, body)
 
     def on_connection_error_before_connected(self, exc: Exception) -> None:
         """Wait before the next attempt if the broker refuses the connection: Celery only waits if it is unreachable.

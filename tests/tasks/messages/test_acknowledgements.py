@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import random
-import struct
-from types import SimpleNamespace
 
+import amqp
+import kombu
 import pytest
 
-from tests.tasks.messages.recording_consumer import Consumer, Message
+from tests.tasks.messages.recording_consumer import Consumer
 from tocsin_tasks.messages.acknowledgements import Acknowledgements, Verdict
-from tocsin_tasks.messages.frames import DirectMessage
 
 
 @pytest.fixture
@@ -59,22 +58,20 @@ def test_cumulative_acks_settle_each_message_once_and_none_early(consumer: Consu
     """The broker closes the channel for an unknown tag, and forgets every message that an ack covers."""
     chance, at_broker, outcomes, frames = random.Random(seed), set(range(1, 101)), {}, []
 
-    def receive(frame: bytes) -> None:
-        method, tag, flag = struct.unpack(">9xHQ?x", frame)
+    def receive(method, format, arguments):
+        tag, flag = arguments
         frames.append(tag)
         assert tag in at_broker
-        is_ack = method == 80
+        is_ack = method == amqp.spec.Basic.Ack
         for settled in [each for each in at_broker if each <= tag] if is_ack and flag else [tag]:
             at_broker.remove(settled)
             outcomes[settled] = Verdict.ACK if is_ack else Verdict.REQUEUE
 
-    transport = SimpleNamespace(write=receive)
-    consumer.connection.default_channel = channel = Message(
-        channel_id=1, connection=SimpleNamespace(transport=transport)
-    )
+    consumer.connection.default_channel = channel = amqp.Channel(amqp.Connection(), channel_id=1)
+    channel.connection, channel.send_method = None, receive
     acks, expected = Acknowledgements(), {}
     acks.attach(consumer)
-    messages = {tag: DirectMessage(channel, tag, {}) for tag in range(1, 101)}
+    messages = {tag: kombu.Message(channel=channel, delivery_tag=tag) for tag in range(1, 101)}
     for message in messages.values():
         acks.expect(message)
     for tag in sorted(messages, key=lambda tag: tag + chance.choice([0, 0, 0, 0, 12])):
