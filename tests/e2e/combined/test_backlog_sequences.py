@@ -54,7 +54,7 @@ def check(cluster: Cluster, seeds: Iterable[int]) -> Counter[str]:
 
 @pytest.mark.slow
 def test_few_sequences_break_no_rule(cluster: Cluster) -> None:
-    counts = check(cluster, range(5))
+    counts = check(cluster, (*range(4), 411_047))  # the last one edits a job away from a shared rate
     assert all(counts[name] for name in ("call", "slots", "limit", "overlap", "why", "oldest_wait")), counts
 
 

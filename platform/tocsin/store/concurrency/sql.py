@@ -169,7 +169,7 @@ SELECT %(home)s, *, CASE WHEN rated THEN 'infinity'::timestamptz END
 FROM unnest(%(limit_keys)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tickets)s::int8[],
             %(rated)s::bool[]) AS k (limit_key, job_id, scheduled_at, ticket, rated)
 ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE
-SET ended = false, rated = excluded.rated, ticket = excluded.ticket,
+SET ended = false, rated = permits.rated OR excluded.rated, ticket = excluded.ticket,
     granted_at = CASE WHEN permits.ended THEN clock_timestamp() ELSE permits.granted_at END,
     started_at = CASE WHEN permits.ended THEN excluded.started_at ELSE permits.started_at END,
     retried_at = CASE WHEN NOT permits.ended THEN excluded.started_at END,
