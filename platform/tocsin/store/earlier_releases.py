@@ -1,6 +1,6 @@
 """Support for the live processes of 0.6.0, and for the rows and cursors that earlier releases have left.
 
-Each part names the release that it serves.
+Each part names the release that it serves. The index gate_queue_requested serves only the nodes of 0.6.0.
 """
 
 from __future__ import annotations

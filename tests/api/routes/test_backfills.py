@@ -131,6 +131,7 @@ def test_runs_on_time_are_not_skipped_and_precede_the_next_time_of_a_backfill(wo
     job, times = hourly(world, 4, concurrency="skip")
     start(world, job, times)
     assert (world.step(), world.step()) == (1, 0)
+    world.db.execute("UPDATE runs SET started_at = now()")  # a run that has begun keeps its place
     world.db.execute("UPDATE triggers SET scheduled_at = %s, fire_at = %s", (times[-1] + MINUTE, times[-1]))
     world.fire()
     on_time = "SELECT status FROM runs WHERE origin = 'schedule'"

@@ -140,7 +140,7 @@ def _statements(held: list[Lease]) -> dict[str, tuple[str, dict[str, Any]]]:
         for run_lease in held
     ]
     return {
-        "claim": (days.bind(attempts.CLAIM), {**keys, "owner": "w", "lease": lease}),
+        "claim": (days.bind(attempts.CLAIM), {**keys, "owner": "w", "lease": lease, "routes": []}),
         "heartbeat": (days.bind(details.HEARTBEAT), {**keys, "lease": lease, "grace": lease}),
         "hand over": (
             days.bind(attempts.AWAIT_CALLBACK),

@@ -192,11 +192,11 @@ WITH unbegun AS MATERIALIZED (
         ORDER BY r.scheduled_at DESC LIMIT k.count FOR NO KEY UPDATE
     ) r
 ), left_queue AS (
-    DELETE FROM gate_queue WHERE ctid = ANY(ARRAY(
+    DELETE FROM gate_queue WHERE partition_id = ANY(%(partitions)s::int2[]) AND ctid = ANY(ARRAY(
         SELECT q.ctid FROM unbegun k JOIN gate_queue q USING (partition_id, job_id, scheduled_at)
         FOR UPDATE OF q SKIP LOCKED))
 ), unsent AS (
-    DELETE FROM triggers WHERE ctid = ANY(ARRAY(
+    DELETE FROM triggers WHERE partition_id = ANY(%(partitions)s::int2[]) AND ctid = ANY(ARRAY(
         SELECT t.ctid FROM unbegun k JOIN triggers t USING (partition_id, job_id, scheduled_at) WHERE t.kind = 'run'
         FOR UPDATE OF t SKIP LOCKED))
 )
