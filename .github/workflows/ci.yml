@@ -28,7 +28,7 @@ jobs:
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       # The checkout belongs to the runner's user, and the action trusts it only during its own step.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.python == '3.11' && '.ci/run' || 'make test' }}
@@ -38,8 +38,8 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
       - run: make dev ARGS=--help
@@ -50,7 +50,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: make compose-test ARGS=--official
       - if: github.event_name != 'pull_request' && github.event_name != 'push'
         run: make cluster-test ARGS=--official
@@ -67,12 +67,12 @@ jobs:
       matrix:
         steps: [long-tests, long-chaos, matrix-oldest, matrix-newest]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: make release-check ARGS="--only ${{ matrix.steps }}"
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: release-check-${{ matrix.steps }}
           path: build/release-check/*/*.log
@@ -92,9 +92,9 @@ jobs:
           - .venv/bin/python ops/release/matrix.py oldest -m 'slow and not (gate or long)'
           - .venv/bin/python ops/release/matrix.py newest -m 'slow and not (gate or long)'
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: make services install
       - run: ${{ matrix.command }}
 
@@ -106,11 +106,11 @@ jobs:
       image: python:3.11-bookworm
       options: --init --shm-size 8g --volume /tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make search MINUTES=120
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: search
           path: build/search

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from tests.support.databases import scalar
@@ -74,6 +75,7 @@ class Servers:
 
     def execute(self, line: str) -> str:
         urls = {"OLD": self.old.libpq_url, "NEW": self.new.libpq_url}
+        line = line.replace("PUBLIC, tocsin", "PUBLIC, owner")  # `tocsin` is the superuser of these servers
         program, *arguments = shlex.split(re.sub("OLD|NEW", lambda name: urls[name[0]], line))
         command = [self.new.binaries() / program, *arguments]
         result = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, check=False)
@@ -147,8 +149,25 @@ def test_upgrade_is_cancelled_after_a_new_day_has_stopped_the_replication(server
     (is_complete,) = re.findall(r"^\$ (.*confirmed_flush_lsn.*)", PAGE.read_text(), re.MULTILINE)
     assert servers.execute(is_complete) == "f\n"
     with connect(servers.old.url) as conn:
-        conn.execute("ALTER DATABASE tocsin CONNECTION LIMIT 0")
+        conn.execute("REVOKE CONNECT ON DATABASE tocsin FROM PUBLIC, owner")
     servers.follow("Cancelling the upgrade")
     with connect(servers.url) as conn:
         assert scalar(conn, "SELECT count(*) FROM runs") == 1
         assert scalar(conn, "SELECT count(*) FROM pg_replication_slots") == 0
+
+
+def test_administrator_without_superuser_rights_locks_out_only_tocsin(servers: Servers) -> None:
+    with connect(servers.old.url) as conn:
+        conn.execute("CREATE ROLE admin LOGIN PASSWORD 'x' IN ROLE owner")
+    *lock, unlock = re.findall(r'"(\w+ CONNECT ON .*)"', PAGE.read_text().replace(", tocsin", ", owner"))
+
+    def administer(statement: str) -> None:
+        with connect(servers.url.replace("owner", "admin")) as conn:
+            conn.execute(statement)
+
+    for statement in lock:
+        administer(statement)
+    with pytest.raises(psycopg.OperationalError, match="permission denied"):
+        connect(servers.url)
+    administer(unlock)
+    connect(servers.url).close()
