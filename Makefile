@@ -96,7 +96,7 @@ bench: services $(VENV)/.test ## Measure everything, ITERATIONS times; ARGS="--m
 	@$(BIN)/python ops/bench/all.py --iterations $(ITERATIONS) $(ARGS)
 
 chaos: services $(VENV)/.test ## Break a cluster on purpose and judge what it did; SEEDS=20, or SEED=7, FAULTS=a,b, SECONDS=80, OUTAGE=180; WORKFLOWS=1000 for those
-	@$(if $(WORKFLOWS),$(CHAOS).workflows --flows $(WORKFLOWS) --seeds $(SEEDS),$(CHAOS) $(CHAOS_OPTIONS) $(ARGS))
+	@$(if $(WORKFLOWS),$(CHAOS).workflows --flows $(WORKFLOWS) --seeds $(SEEDS),$(CHAOS) $(CHAOS_OPTIONS)) $(ARGS)
 
 chaos-mutants: services $(VENV)/.test ## Show that the judge finds each known defect; MUTANT=name for one
 	@$(CHAOS).mutate $(if $(MUTANT),--mutant $(MUTANT))

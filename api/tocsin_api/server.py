@@ -10,7 +10,7 @@ import gc
 import logging
 import signal
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import FrameType
 
@@ -23,6 +23,7 @@ from tocsin_api.app import create_app
 from tocsin_api.http.long_poll import SHUTTING_DOWN, Waiters
 from tocsin_api.http.responses import invalid
 from tocsin_api.metrics import record_cpu_time
+from tocsin_api.routes import health
 
 GC_OBJECTS = 50_000  # new objects between two garbage collections
 
@@ -65,12 +66,16 @@ class Server(uvicorn.Server):
         await super().shutdown(sockets)
 
 
-def run(settings: Settings, host: str, port: int, *, shared: bool = False) -> int:
+def run(
+    settings: Settings, host: str, port: int, *, shared: bool = False, parts: Mapping[str, str] | None = None
+) -> int:
     """Serve until a signal arrives, and return the exit code. Must run in the main thread.
 
     `shared`: other processes listen on the same port, which their supervisor has reserved with `shared_port`.
+    `parts`: see `health.PARTS`.
     """
     announce("api")
+    health.PARTS.update(parts or {})
     app = create_app(settings)
     config = uvicorn.Config(
         app,

@@ -32,6 +32,7 @@ from beatshard.delayed.intake import Intake
 from beatshard.delayed.roles import BrokerRole
 from beatshard.delayed.sender import Sender
 from beatshard.firing.shard_loop import STUCK, ShardLoop
+from beatshard.publishing.database import DatabaseQueues, NoPublisher
 from beatshard.publishing.kombu_publisher import KombuPublisher
 from beatshard.publishing.publisher import Publisher
 from beatshard.publishing.rabbitmq import RabbitPublisher
@@ -67,6 +68,8 @@ def publisher_for(settings: Settings) -> Publisher:
 
     RabbitMQ gets pipelined confirms, any other broker kombu's own path.
     """
+    if not settings.has_broker:
+        return NoPublisher()
     urls, spread = settings.broker_urls, settings.queue_spread
     if is_amqp(urls[0]):
         return RabbitPublisher(
@@ -135,8 +138,11 @@ class Node:
         self._setting = "TOCSIN_COORDINATOR" if settings.zookeeper else "TOCSIN_DATABASE_URL"
         self.coordinator = coordinator or coordinator_for(settings)
         self.publisher = publisher or publisher_for(settings)
+        role = broker_role or BrokerRole(settings)
+        in_database = DatabaseQueues(settings, has_parking=role.has_parking)
         self.loops = [
-            ShardLoop(shard, settings, self.coordinator, self.publisher) for shard in settings.shards.shards
+            ShardLoop(shard, settings, self.coordinator, self.publisher, in_database)
+            for shard in settings.shards.shards
         ]
         settings.shards.watch(self._wake_all)
         granter, relay = PermitGranter(self.loops, settings), LinkRelay(self.loops, settings)
@@ -144,16 +150,22 @@ class Node:
             TriggerListener(loop.shard, (loop.wake, granter.wake), relay.wake) for loop in self.loops
         ]
         self.state = StateReader(self.loops, settings)
-        role = broker_role or BrokerRole(settings)
+        topology.check_redis_client(settings)
         topology.warn_if_unverified(settings)
         if role.settings.broker_urls != settings.broker_urls:
             topology.warn_if_unverified(role.settings)
+        if not role.has_parking:
+            log.info(
+                "delayed_tasks_disabled: this node stores no Celery tasks with `eta` or `countdown`; "
+                "for that, it needs the app's RabbitMQ or Redis in TOCSIN_DELAYED_BROKER_URL"
+            )
+        may_lose_messages = settings.has_broker and not is_amqp(settings.broker_urls[0])
         delayed = (self.loops, self.coordinator, role)
         self._delayed_sender = Sender(*delayed, self.publisher)
         self.services: list[PeriodicService] = [
             Retention(self.loops, settings),
             Sweeper(self.loops, settings),
-            *([] if is_amqp(settings.broker_urls[0]) else [LostMessages(self.loops, settings)]),
+            *([LostMessages(self.loops, settings)] if may_lose_messages else []),
             granter,
             relay,
             ServiceLevels(self.loops, settings),
@@ -161,7 +173,7 @@ class Node:
             Backfiller(self.loops, settings),
             UpstreamWatcher(self.loops, settings),
             Intake(*delayed),
-            ControlListener(*delayed),
+            *([ControlListener(*delayed)] if role.has_remote_control else []),
             self._delayed_sender,
         ]
         reporter = StallReporter(self.loops, self.services)

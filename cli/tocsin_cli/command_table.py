@@ -65,6 +65,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "secret": Entry("secret", "Set, list and delete secrets for jobs."),
     },
     "Operate": {
+        "serve": Entry("components", "Run the API, a node and workers for production."),
         "api": Entry("components", "Run the API server."),
         "beat": Entry("components", "Run a scheduler node."),
         "worker": Entry("worker", "Run a worker; list, cordon and drain workers."),

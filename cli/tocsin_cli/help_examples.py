@@ -100,6 +100,7 @@ tocsin team whoami
 tocsin team audit --actor ci -o jsonl
 tocsin token create ci --role editor --lasts 720h
 tocsin secret set billing-token
+tocsin serve --host 0.0.0.0 --workers 2
 tocsin api --processes 4
 tocsin worker --tier critical --processes 4
 tocsin worker list

@@ -1,4 +1,4 @@
-"""Supervision of child processes, for `--processes` and for `tocsin dev`.
+"""Supervision of child processes, for `--processes`, `tocsin serve` and `tocsin dev`.
 
 Each child runs in its own session, so that Ctrl-C reaches only the supervisor. Exits, signals and lines of output
 arrive as events in one queue. A crashed child is restarted after a pause, unless it crashes too often (`Restarts`).
@@ -188,28 +188,42 @@ class Supervisor:
             return None
 
 
-def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int:
-    """Run `count` processes of `tocsin ARGUMENTS` until all have ended. Returns the first exit code other than 0.
+def command_child(name: str, arguments: Sequence[str], variables: dict[str, str]) -> Child:
+    """Return a child that runs `tocsin ARGUMENTS`, or Celery's command line if the first argument is `celery`."""
+    return Child(name, ["-m", __name__, *arguments], variables)
 
-    Signals are forwarded. A child that exits with 0 was drained and is not restarted. If a child crashes too often,
-    all are stopped.
+
+def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int:
+    """Run `count` processes of `tocsin ARGUMENTS`; one that exits with 0 was drained and is not restarted."""
+    children = [command_child(str(n + 1), arguments, variables | _own_port(n)) for n in range(count)]
+    return supervise(children, restarts_drained=False)
+
+
+def supervise(to_start: Sequence[Child], *, restarts_drained: bool, last: str = "") -> int:
+    """Run children until all have ended. Returns the first exit code other than 0.
+
+    Signals are forwarded; the child named `last` gets the first one when the others have ended. If a child crashes
+    too often, all are stopped.
     """
     supervisor, signals, exit_code = Supervisor(), 0, 0
     children = supervisor.children
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda received, _: supervisor.events.put(StopSignal(received)))
-    for index in range(count):
-        supervisor.start(Child(str(index + 1), ["-m", __name__, *arguments], variables | _own_port(index)))
+    for child in to_start:
+        supervisor.start(child)
+    postponed_signal = 0
     while children:
         match supervisor.next_event():
             case StopSignal(received):
                 signals += 1
                 for name in supervisor.restarts.take_due(inf):
                     del children[name]
+                postponed_signal = received if signals == 1 else 0
                 for child in children.values():
-                    child.send_signal(received)
+                    if child.name != last or not postponed_signal:
+                        child.send_signal(received)
             case ProcessExit(name, int(code)):
-                if not signals and code == 0:
+                if not signals and code == 0 and not restarts_drained:
                     logger.info("process_ended process=%s code=0", name)
                 elif not signals:
                     if (pause := supervisor.restarts.ended(name, monotonic())) is not None:
@@ -229,6 +243,9 @@ def run_processes(count: int, arguments: Sequence[str], **variables: str) -> int
                     code = 0  # it was still starting, and had no signal handler yet
                 del children[name]
                 exit_code = exit_code or (code if code >= 0 else 128 - code)  # as a shell reports a signal
+        if postponed_signal and children.keys() == {last}:
+            children[last].send_signal(postponed_signal)
+            postponed_signal = 0
     return exit_code
 
 
@@ -241,6 +258,11 @@ def _own_port(index: int) -> dict[str, str]:
 def main() -> int:
     """Run a child: execute the command in its arguments until the parent exits."""
     threading.Thread(target=end_with_parent, name="parent", daemon=True).start()
+    if sys.argv[1] == "celery":
+        from celery.bin.celery import main as celery_main
+
+        del sys.argv[0]
+        return int(celery_main())
     from tocsin_cli.main import run
 
     return run(sys.argv[1:])

@@ -853,11 +853,11 @@ CREATE TABLE gate_queue (
 -- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
 -- store/runs/summary.py; store/runs/wait_causes.py (_AHEAD); store/runs/waiting.py (_WITHOUT_PERMIT).
 CREATE INDEX gate_queue_order ON gate_queue (gate, rank, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
--- For nodes of 0.6.0.
+-- For nodes of 0.6.0. For store/earlier_releases.py.
 CREATE INDEX gate_queue_requested ON gate_queue (gate, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
 CREATE TRIGGER previous_release BEFORE INSERT OR UPDATE ON gate_queue FOR EACH ROW WHEN (new.rank IS NULL) EXECUTE FUNCTION rank_from_previous_release();
 
--- Messages of queued runs that a worker could not admit.
+-- Messages of queued runs that no broker carries, or that a worker could not admit.
 CREATE TABLE overflow (
     -- Without a partition: like a message of the broker, a row stays where it is when its run moves.
     job_id uuid NOT NULL,

@@ -49,12 +49,19 @@ def cleaning_up() -> Iterator[None]:
             print(f"was left, and is ended now: {leftover}", file=sys.stderr)
 
 
+def _shape(options: argparse.Namespace) -> Shape:
+    return Shape(
+        rabbits=3 if options.broker == "rabbitmq" else 0,
+        zookeepers=3 if options.coordinator == "zookeeper" else 1,
+    )
+
+
 class Clusters:
     """Provider of a cluster that seeds share until a violation occurs; the next seed then gets a new cluster."""
 
     def __init__(self, output_dir: Path, options: argparse.Namespace) -> None:
         self._place, self._options = output_dir, options
-        self._shape = Shape(zookeepers=3 if options.coordinator == "zookeeper" else 1)
+        self._shape = _shape(options)
         self._stack = ExitStack()
         self._current: Cluster | None = None
         self._count = 0
@@ -114,6 +121,7 @@ def _arguments() -> argparse.Namespace:
         "--faults", default="", help="comma separated, in this order; see docs/internals/testing.md"
     )
     parser.add_argument("--coordinator", choices=["zookeeper", "postgres"], default="zookeeper")
+    parser.add_argument("--broker", choices=["rabbitmq", "database"], default="rabbitmq")
     parser.add_argument("--mutant", default="")
     parser.add_argument("--size", type=float, default=1.0, help="of the workload; 1 is some 350 jobs")
     parser.add_argument("--hold", type=float, default=6.0, help="seconds that most faults last")
@@ -124,8 +132,8 @@ def _arguments() -> argparse.Namespace:
         parser.error(
             f"no such fault: {', '.join(sorted(unknown))}; there are {', '.join(sorted(faults.FULL))}"
         )
-    if options.coordinator == "postgres" and any("zookeeper" in kind for kind in kinds):
-        parser.error("faults of ZooKeeper need --coordinator zookeeper")
+    if impossible := sorted(kind for kind in kinds if not faults.is_possible(kind, _shape(options))):
+        parser.error(f"{', '.join(impossible)} needs another --coordinator or --broker")
     return options
 
 

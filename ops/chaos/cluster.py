@@ -27,6 +27,7 @@ from tests.support.processes import Process
 from tests.support.receiver import Receiver
 from tests.support.relay import Relay
 from tests.support.zookeeper import Ensemble
+from tocsin.config.queues import DATABASE
 from tocsin.store.schema.migrate import upgrade
 
 MUTANTS = Path(__file__).with_name("mutants")
@@ -47,7 +48,7 @@ _MODULE = {"beat": "beatshard", "worker": "tocsin_tasks"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
-    """Number of processes of each kind; `zookeepers=1` selects the Postgres coordinator."""
+    """Number of processes of each kind; `zookeepers=1` selects the Postgres coordinator, and `rabbits=0` the database as the broker."""
 
     nodes: int = 3
     workers: int = 3
@@ -118,7 +119,8 @@ class Cluster:
 
     def _start(self) -> None:
         self._stack.enter_context(self.witness)
-        self._stack.enter_context(self.rabbits)
+        if self.shape.rabbits:
+            self._stack.enter_context(self.rabbits)
         for number in range(self.shape.databases):
             database = Postgres(self.directory / f"postgres-{number}")
             self._stack.callback(database.stop)
@@ -188,11 +190,10 @@ class Cluster:
         urls = [_at_port(d.url, relays[f"pg{n}"].port) for n, d in enumerate(self.databases)]
         size = 1024 // len(urls)
         ranges = [f"{n * size}-{(n + 1) * size - 1}={url}" for n, url in enumerate(urls)]
+        brokers = [_at_port(r.url, relays[f"mq{n}"].port) for n, r in enumerate(self.rabbits.nodes)]
         env = {
             "TOCSIN_DATABASE_URL": urls[0] if len(urls) == 1 else ",".join(ranges),
-            "TOCSIN_BROKER_URL": ";".join(
-                _at_port(r.url, relays[f"mq{n}"].port) for n, r in enumerate(self.rabbits.nodes)
-            ),
+            "TOCSIN_BROKER_URL": ";".join(brokers) or DATABASE,
             "TOCSIN_ZONE": zone,
             "TOCSIN_HTTP_ALLOW": "127.0.0.1",
             **self._more(self.witness.url),

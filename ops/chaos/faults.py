@@ -11,7 +11,7 @@ import time
 from uuid import uuid4
 
 from chaos import server_faults
-from chaos.cluster import WORKER_SLOTS, Cluster
+from chaos.cluster import WORKER_SLOTS, Cluster, Shape
 from chaos.history import Fault, instant
 from chaos.scene import GUEST, Break, Scene
 from tests.support.receiver import Receiver
@@ -186,6 +186,13 @@ FULL: dict[str, Break] = CHEAP | {
     "pause-zookeeper-leader": server_faults.pause_zookeeper,
     "part-beat-zookeeper": _part("beat", "zk"),
 }
+
+
+def is_possible(kind: str, shape: Shape) -> bool:
+    """Return whether a cluster of this shape has the server that the fault concerns."""
+    if "zookeeper" in kind:
+        return shape.zookeepers > 1
+    return shape.rabbits > 0 or not ("rabbitmq" in kind or kind == "memory-alarm")
 
 
 def run(scene: Scene, names: list[str], until: float, calm: float) -> list[Fault]:

@@ -130,9 +130,7 @@ def _fenced(cluster: Cluster) -> int:
 
 
 def _draw(rng: random.Random, shape: Shape) -> list[str]:
-    names = sorted(faults.FULL)
-    if shape.zookeepers <= 1:
-        names = [name for name in names if "zookeeper" not in name]
+    names = [name for name in sorted(faults.FULL) if faults.is_possible(name, shape)]
     rng.shuffle(names)
     return names
 

@@ -125,9 +125,9 @@ def run(
     return judge(cluster, count)
 
 
-def _deploy(flows: int) -> int:
+def _deploy(flows: int, rabbits: int) -> int:
     """Judge a rolling deployment, and return the number of violations."""
-    shape = Shape(nodes=2, workers=3, databases=2, rabbits=1, zookeepers=1)
+    shape = Shape(nodes=2, workers=3, databases=2, rabbits=rabbits, zookeepers=1)
     began = time.monotonic()
     with (
         TemporaryDirectory() as directory,
@@ -146,14 +146,17 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make chaos", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--flows", type=int, default=1000)
     parser.add_argument("--seeds", type=int, default=1)
+    parser.add_argument("--broker", choices=["rabbitmq", "database"], default="rabbitmq")
     options = parser.parse_args()
+    shape = Shape(
+        nodes=2, workers=2, databases=2, rabbits=3 if options.broker == "rabbitmq" else 0, zookeepers=1
+    )
     with cleaning_up():
-        count = _deploy(options.flows)
+        count = _deploy(options.flows, min(shape.rabbits, 1))
         for seed in range(1, options.seeds + 1):
-            names = list(KINDS)
+            names = [kind for kind in KINDS if faults.is_possible(kind, shape)]
             random.Random(seed).shuffle(names)
             with TemporaryDirectory() as directory:
-                shape = Shape(nodes=2, workers=2, databases=2, rabbits=3, zookeepers=1)
                 began = time.monotonic()
                 with Cluster(Path(directory), shape, more=environment) as cluster:
                     violations = run(cluster, seed, options.flows, names, 600.0)

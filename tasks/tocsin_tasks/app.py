@@ -17,6 +17,7 @@ import gc
 import logging
 import os
 import socket
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -74,6 +75,7 @@ class TocsinApp(OwnBrokerApp):
     host_loop: asyncio.AbstractEventLoop | None = None  # of the application that contains this worker
     catalog: Catalog
     exit_code: int | None = None  # set when the worker must stop
+    stop_requested: threading.Event
 
     @property
     def is_guest(self) -> bool:
@@ -83,6 +85,7 @@ class TocsinApp(OwnBrokerApp):
     def stop(self, exit_code: int = 0) -> None:
         """Make the consumer stop after its current poll; any thread."""
         self.exit_code = self.exit_code or exit_code
+        self.stop_requested.set()
 
     def liveness_problems(self) -> list[str]:
         """Return the faults that only a restart repairs."""
@@ -187,11 +190,13 @@ def make_app(
         names += consumed(
             tiers, pools, settings.queue_spread, [kind for kind in kinds if kind in (WORKFLOW, ACTIVITY)]
         )
-    if beat is None:  # otherwise its node has warned
+    if beat is None:  # otherwise its node has checked
+        topology.check_redis_client(settings)
         topology.warn_if_unverified(settings)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
     app.beat, app.tiers, app.catalog = beat, tiers, catalog
+    app.stop_requested = threading.Event()
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))
     app.steps["worker"].add(ExecutorStep)
@@ -222,10 +227,10 @@ def _run(*_: object) -> None:
 
 def _configuration(settings: Settings, queues: list[str]) -> dict[str, Any]:
     # In random order, so that the workers spread over the brokers.
-    urls = sample(settings.broker_urls, len(settings.broker_urls))
+    urls = sample(settings.broker_urls, len(settings.broker_urls)) if settings.has_broker else ["memory://"]
     connect_seconds = topology.connect_timeout(settings)
     configuration: dict[str, Any] = {
-        "broker_url": urls,
+        "broker_url": [topology.address(url) for url in urls],
         "broker_heartbeat": topology.HEARTBEAT,
         "broker_connection_timeout": connect_seconds,
         "broker_transport_options": {

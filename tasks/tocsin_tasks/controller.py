@@ -21,8 +21,30 @@ from tocsin_tasks.app import TocsinApp, UnusedPool
 _creating = threading.Lock()  # Celery's signals and kombu's event loop belong to the process
 
 
-def create_controller(app: TocsinApp, on_ready: Callable[[], None]) -> WorkController:
+class DatabaseController:
+    """Controller of a worker without a broker, which needs no consumer: the executor reads the database."""
+
+    exitcode = 0
+
+    def __init__(self, app: TocsinApp, on_ready: Callable[[], None]) -> None:
+        self._app, self._on_ready = app, on_ready
+
+    def start(self) -> None:
+        """Run the executor until the worker is stopped, and drain it."""
+        app = self._app
+        app.add_queues_of_apps()
+        app.start_executor(tuple(app.amqp.queues.consume_from))
+        try:
+            self._on_ready()
+            app.stop_requested.wait()
+        finally:
+            app.stop_executor(lambda: None)
+
+
+def create_controller(app: TocsinApp, on_ready: Callable[[], None]) -> WorkController | DatabaseController:
     """Return the controller of an app, with an event loop of its own."""
+    if not app.settings.has_broker:
+        return DatabaseController(app, on_ready)
     with _creating, ExitStack() as stack:
         stack.callback(set_event_loop, get_event_loop())
         set_event_loop(None)

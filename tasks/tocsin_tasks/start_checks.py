@@ -19,7 +19,8 @@ def check(app: TocsinApp) -> None:
             f"set {hash_seed.VARIABLE}={hash_seed.SEED} in the environment before Python starts"
         )
     _check_database(app)
-    _check_broker(app)
+    if app.settings.has_broker:
+        _check_broker(app)
 
 
 def _check_database(app: TocsinApp) -> None:

@@ -167,9 +167,11 @@ class Worker:
 
 def readiness_problems(worker: Any, app: TocsinApp) -> list[str]:
     """Return what the worker needs to work and does not have."""
-    if app.executor is None or getattr(worker, "consumer", None) is None:
+    has_broker = app.settings.has_broker
+    if app.executor is None or (has_broker and getattr(worker, "consumer", None) is None):
         return ["the worker has not started yet"]
-    broker = [] if worker.consumer.connection else ["the broker does not answer; see TOCSIN_BROKER_URL"]
+    is_connected = not has_broker or worker.consumer.connection
+    broker = [] if is_connected else ["the broker does not answer; see TOCSIN_BROKER_URL"]
     if app.acks.refusal:
         broker = [f"the broker refuses this worker: {app.acks.refusal}"]
     starting = [] if app.has_started else ["the worker has not started yet"]

@@ -17,6 +17,7 @@ from tocsin_cli.main import app
 # Services, commands that change only local files, and commands whose output is a document.
 WITHOUT_OUTPUT_OPTION = {
     "dev", "ui", "help", "export", "login", "logout", "profile use", "profile remove", "api", "beat", "ops export",
+    "serve",
 }  # fmt: skip
 
 

@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from tests.e2e.test_celery_beat import ENTRIES, Project
-from tests.support.patience import PATIENCE
+from tests.support.patience import PATIENCE, eventually
 from tests.support.ports import reserve_port
 from tests.support.process_table import family
 from tests.support.processes import Process
@@ -88,7 +88,19 @@ def test_monitoring_sees_the_tasks_and_only_the_team_s_workers(monitored: Monito
 
 
 @pytest.mark.slow
-def test_beat_without_broker_is_not_ready(monitored: Monitored) -> None:
+def test_beat_is_not_ready_while_the_broker_of_the_app_is_down(monitored: Monitored) -> None:
+    beat = monitored.beat()
+    assert monitored.ready() == (200, "ok\n")
+    monitored.stop_broker()
+    eventually(lambda: "the broker of the Celery app takes no tasks" in monitored.ready()[1])
+    monitored.broker.__enter__()
+    eventually(lambda: monitored.ready() == (200, "ok\n"))
+    assert beat.running
+
+
+@pytest.mark.slow
+def test_beat_without_its_own_broker_is_not_ready(monitored: Monitored) -> None:
+    monitored.env["TOCSIN_BROKER_URL"] = monitored.broker.url
     beat = monitored.beat()
     assert monitored.ready() == (200, "ok\n")
     monitored.stop_broker()

@@ -7,7 +7,9 @@ from urllib.parse import urlsplit
 
 import pytest
 from celery import chord
+from kombu import Connection
 
+from beatshard.publishing import encoding
 from canvas_shop import QUEUES
 from tests.e2e.celery_shop import APP, Shop
 from tests.support import previous
@@ -20,6 +22,8 @@ from tocsin import durable
 from tocsin.client import WorkflowFailedError
 from tocsin.config import topology
 from tocsin.embedded import EmbeddedBroker
+from tocsin.ids import PARTITIONS
+from tocsin.store.triggers import partitions
 
 NO_BACKOFF = {"initial": "0s"}
 
@@ -228,6 +232,20 @@ def release_0_5():
     return {"PYTHONPATH": f"{previous.unpack('7b7bb463')['PYTHONPATH']}:{APPS}"}
 
 
+def publish_singly(platform):
+    """Send a message for each queued run, as nodes of 0.5.0 do: its workers read only the first run of a bundle."""
+    conn = platform.database
+    with Connection(platform.broker_url) as broker:
+        for partition in partitions.behind(conn, list(range(PARTITIONS)), with_confirmed=True):
+            for run in partitions.unpublished(conn, partition, with_confirmed=True).runs:
+                broker.Producer().publish(
+                    encoding.body(run),
+                    routing_key=encoding.queue_of(run),
+                    headers=encoding.headers(run),
+                    serializer="json",
+                )
+
+
 @pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize("hook", ["new", "0.5.0"])
@@ -244,7 +262,9 @@ def test_live_canvases_of_release_0_5_end_after_the_upgrade(shop, hook):
             shop.platform.trigger(shop.platform.create("live", "", task=durable(canvas).task))
         )
         workflow = shop.client.start_workflow("workflows.celery_steps.two_steps", "live")
-        eventually(lambda: shop.counts("live", "members") == [2, 100])
+        eventually(
+            lambda: publish_singly(shop.platform) or shop.counts("live", "members") == [2, 100], interval=1
+        )
         assert old.terminate() == 0
         shop.worker(**env)
         shop.open_gates("live")

@@ -628,6 +628,13 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[Any]]] = {
         "DELETE FROM workers WHERE worker_id = 'gone'",
         "gone",
     ),
+    "broker_differs": lambda c: changed(
+        c,
+        "INSERT INTO workers (worker_id, tiers, queues, slots, version, features, expires_at)"
+        f" VALUES ('apart', '{{batch}}', '{{}}', 1, '{__version__}', '{{broker.Redis}}', now() + '1 hour')",
+        "DELETE FROM workers WHERE worker_id = 'apart'",
+        "worker apart reads Redis, but node",
+    ),
     "workers_differ": lambda c: changed(
         c, "UPDATE workers SET version = '0.0.1'", f"UPDATE workers SET version = '{__version__}'", "(0.0.1)"
     ),

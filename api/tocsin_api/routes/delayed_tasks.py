@@ -22,7 +22,7 @@ from tocsin_api.http.bodies import Instant
 from tocsin_api.http.pagination import Cursor, Limit, Pager
 from tocsin_api.http.query import Query, QueryInstant
 from tocsin_api.http.request import Call, Operation
-from tocsin_api.http.responses import ApiResponse, as_json, serialize
+from tocsin_api.http.responses import ApiError, ApiResponse, as_json, serialize
 from tocsin_api.routes.queues import connected
 
 MAX_IDS = 1000  # per request
@@ -140,8 +140,12 @@ def parked(call: Call) -> ApiResponse:
     """GET /delayed-tasks/parked"""
     from tocsin.config.topology import depth  # it imports kombu
 
-    settings = call.settings
-    with connected(settings.with_broker(settings.delayed_broker_url or settings.broker_url)) as broker:
+    settings = call.settings.with_broker(call.settings.delayed_broker_url or call.settings.broker_url)
+    if not settings.has_broker:
+        raise ApiError(
+            "broker_unavailable", "the API needs the Celery app's broker in TOCSIN_DELAYED_BROKER_URL"
+        )
+    with connected(settings) as broker:
         return as_json(serialize(ParkedTasks, count=depth(broker, DELAYED) or 0))
 
 

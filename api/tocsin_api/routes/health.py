@@ -8,7 +8,11 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
 from typing import Literal
+from urllib.parse import urlsplit
 
 from pydantic import Field
 
@@ -27,6 +31,8 @@ _MAX_SHARDS = 1024  # threads are started only when needed
 _threads = ThreadPoolExecutor(_MAX_SHARDS, "readiness")
 _lock = threading.Lock()
 _checks: dict[Shard, Future[str | None]] = {}
+# The other processes of `tocsin serve`, with the URLs of their endpoints.
+PARTS: dict[str, str] = {}
 
 
 class HealthOut(Out):
@@ -47,13 +53,16 @@ def ready(call: Call) -> ApiResponse:
     """GET /readyz: checks that every shard is reachable and has this version's schema or a newer one.
 
     Failing shards are named. The status is 503 only if no shard works, because a process that can serve some
-    partitions should keep receiving requests.
+    partitions should keep receiving requests. Under `tocsin serve`, it is also 503 unless the other processes are
+    ready.
     """
     if SHUTTING_DOWN.is_set():
         return as_json(
             serialize(HealthOut, status="unavailable", problems=["the process is shutting down"]), 503
         )
     problems, serving = check_shards(call.settings.shards)
+    if of_parts := [problem for lines in _threads.map(_problems_of_part, PARTS) for problem in lines]:
+        problems, serving = [*problems, *of_parts], False
     status = "ok" if not problems else "degraded" if serving else "unavailable"
     body = serialize(HealthOut, status=status, problems=problems)
     return as_json(body) if serving else as_json(body, 503, {"retry-after": "2"})
@@ -117,3 +126,14 @@ def _problem_of(shard: Shard) -> str | None:
     if revision is None or revision < revisions.head():
         return f"shard {shard.name} has schema {revision or 'none'}, not {revisions.head()}: run tocsin db upgrade"
     return None
+
+
+def _problems_of_part(name: str) -> list[str]:
+    with closing(HTTPConnection(urlsplit(PARTS[name]).netloc, timeout=TIMEOUT)) as connection:
+        try:
+            connection.request("GET", "/readyz")
+            response = connection.getresponse()
+            lines = [] if response.status == HTTPStatus.OK else response.read().decode().splitlines()
+        except (OSError, HTTPException):
+            lines = ["the process does not respond"]
+    return [f"{name}: {line}" for line in lines]

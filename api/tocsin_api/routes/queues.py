@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 from pydantic import BaseModel, Field
@@ -24,13 +24,13 @@ def connected(settings: Settings, **options: Any) -> Iterator[Any]:
     """Connect with kombu to the first broker that responds. Raises ApiError `broker_unavailable`."""
     import kombu  # imported late, since few operations need it
 
-    from tocsin.config.topology import connection_arguments
+    from tocsin.config.topology import address, connection_arguments
 
     urls = settings.broker_urls
     connect: Any = kombu.Connection  # type: ignore[attr-defined]
     arguments = connection_arguments(settings, urls[0])
     arguments["transport_options"] |= options
-    with connect(urls, **arguments) as broker:
+    with connect([address(url) for url in urls], **arguments) as broker:
         try:
             yield broker
         except (*broker.connection_errors, *broker.channel_errors) as error:
@@ -73,7 +73,7 @@ def index(call: Call) -> ApiResponse:
     names = {use: use.queues(spread) for use in sorted(queued, key=_order)}
     first_names = [queue_names[0] for queue_names in names.values()]
     workers = transactions.run(shards[0], lambda conn: backlog.served(transactions.driver(conn), first_names))
-    with connected(call.settings) as broker:
+    with connected(call.settings) if call.settings.has_broker else nullcontext() as broker:
         items = [_view(broker, use, names[use], queued[use], workers[names[use][0]]) for use in names]
     return as_json(serialize(QueuePage, items=items))
 
@@ -85,7 +85,7 @@ def _order(use: QueueGroup) -> tuple[str, str, int]:
 def _view(broker: Any, use: QueueGroup, names: list[str], queued: QueuedRuns, workers: int) -> Json:
     from tocsin.config.topology import depth  # it imports kombu
 
-    messages = sum(depth(broker, name) or 0 for name in names)
+    messages = sum(depth(broker, name) or 0 for name in names) if broker else 0
     return serialize(
         QueueOut,
         use,

@@ -4,8 +4,8 @@ The app's `beat_schedule` becomes jobs of kind `celery`. The node fires them tog
 partitions, and a built-in worker, in a thread of this process, sends the app's tasks. Any number of these processes
 share the work. No schedule file is written.
 
-Settings come from TOCSIN_*; without TOCSIN_DATABASE_URL the app's `beatshard_database_url`, without TOCSIN_BROKER_URL
-the app's `broker_url`.
+Settings come from TOCSIN_*; without TOCSIN_DATABASE_URL the app's `beatshard_database_url`. Without
+TOCSIN_BROKER_URL, tocsin's own messages pass through the database, so the app can have any broker.
 
 Weakness: entries that are added or removed while beat runs take effect after up to RELOAD seconds.
 """
@@ -34,6 +34,7 @@ from beatshard.delayed.roles import BrokerRole
 from beatshard.node import Node
 from tocsin import clock
 from tocsin.clock import monotonic
+from tocsin.config.queues import DATABASE
 from tocsin.config.settings import Settings, load
 from tocsin.config.variables import read_variable
 from tocsin.errors import InvalidError, TocsinError
@@ -46,10 +47,8 @@ log = logging.getLogger(__name__)
 RELOAD = 10.0  # seconds between two reads of the app's beat_schedule
 _TICK = 1.0  # seconds
 _STOP_TIMEOUT = 20.0  # seconds that the node and the sender have to shut down
-_IN_APP = {
-    "database_url": "beatshard_database_url", "broker_url": "broker_url", "broker_tls": "broker_use_ssl",
-    "broker_options": "broker_transport_options", "beat_strict": "beatshard_strict",
-}  # fmt: skip
+_IN_APP = {"database_url": "beatshard_database_url", "beat_strict": "beatshard_strict"}
+_PARKING_TRANSPORTS = ("amqp", "amqps", "pyamqp", "redis", "rediss", "sentinel")
 _IGNORED_SETTINGS = {
     "beat_max_loop_interval": "tocsin sends tasks when they are due, and reads changed entries at its own interval",
     "beat_schedule_filename": "tocsin stores the last runs in its database",
@@ -108,7 +107,11 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         try:
             refuse_green_threads()
             self._settings = settings_of(self.app)
-            self._broker_role = BrokerRole(self._settings, _app_broker(self.app, self._settings))
+            self._broker_role = BrokerRole(
+                self._settings,
+                _app_broker(self.app, self._settings),
+                has_remote_control=bool(self.app.conf.worker_enable_remote_control),
+            )
             self._check_databases()
             self._join_roster()
             self._synchronize()
@@ -258,14 +261,14 @@ def settings_of(app: Any, *, needs_database: bool = True) -> Settings:
             )
         values["database_url"] = url
     if read_variable("TOCSIN_BROKER_URL") is None:
-        values |= _broker_of(app)
+        values["broker_url"] = DATABASE
     if app.conf.get("beatshard_strict") is not None and read_variable("TOCSIN_BEAT_STRICT") is None:
         values["beat_strict"] = app.conf.get("beatshard_strict")
     try:
         return load(**values)
     except InvalidError as error:
         message = str(error)
-        for name in values:  # the variables that the message names are not set
+        for name in values.keys() & _IN_APP:  # the variables that the message names are not set
             message = message.replace(f"TOCSIN_{name.upper()}", f"the app's {_IN_APP[name]}")
         raise BeatError(message) from None
 
@@ -282,10 +285,12 @@ def _broker_of(app: Any) -> dict[str, Any]:
 
 def _app_broker(app: Any, settings: Settings) -> Settings | None:
     """Return settings with the app's broker, for its delayed tasks; None if tocsin cannot use that broker."""
+    if app.conf.broker_transport not in (None, *_PARKING_TRANSPORTS):  # it overrides the scheme of the URL
+        return None
     values = _broker_of(app)
     try:
         return settings.with_broker(values.pop("broker_url"), **values)
-    except ValueError as error:  # only with TOCSIN_BROKER_URL, and the app's tasks are still sent
+    except ValueError as error:  # the app's tasks are still sent
         log.warning("app_broker_unsupported error=%s: delayed tasks need TOCSIN_DELAYED_BROKER_URL", error)
         return None
 

@@ -46,6 +46,8 @@ class RedisBroker(Broker):
         channel = self._channel = connection.channel()
         # Without kombu's prefix, which scripts would not get.
         self._redis = Redis(connection_pool=channel.pool)
+        # EVALSHA, which kombu needs too; a user of a managed Redis may lack EVAL.
+        self._read, self._remove = map(self._redis.register_script, (_READ, _REMOVE))
         self._producer = connection.Producer(channel, auto_declare=False)
         self._prefix: str = channel.global_keyprefix
         self._default_layout = {"sep": type(channel).sep, "priority_steps": type(channel).priority_steps}
@@ -61,7 +63,7 @@ class RedisBroker(Broker):
         return int(self._redis.llen(self._prefix + queue))
 
     def read(self, queue: str) -> list[bytes]:
-        self._last_read = self._redis.eval(_READ, 1, self._prefix + queue, BATCH_SIZE, BATCH_BYTES)
+        self._last_read = self._read([self._prefix + queue], [BATCH_SIZE, BATCH_BYTES])
         if not self._last_read:  # a former primary may no longer receive the new one's data
             self.check_writable()
         return [_body(item) for item in self._last_read]
@@ -69,7 +71,7 @@ class RedisBroker(Broker):
     def settle(self, queue: str, postponed: Sequence[bytes]) -> None:
         self.park(queue, postponed)
         digests = [sha1(item, usedforsecurity=False).hexdigest() for item in self._last_read]
-        self._redis.eval(_REMOVE, 1, self._prefix + queue, *digests)
+        self._remove([self._prefix + queue], digests)
 
     def park(self, queue: str, messages: Sequence[bytes]) -> None:
         self._routed = []

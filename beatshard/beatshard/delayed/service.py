@@ -50,10 +50,9 @@ class DelayedTaskService(PeriodicService):
 
     @property
     def is_leader(self) -> bool:
-        """Return whether this node handles the delayed tasks. The hook parks none in other kinds of broker."""
-        url = self._settings.broker_urls[0]
+        """Return whether this node handles the delayed tasks."""
         leads = 0 in self._coordinator.held() if self._role.leads is None else self._role.leads
-        return (is_amqp(url) or url.startswith(topology.REDIS)) and leads
+        return self._role.has_parking and leads
 
     @property
     def reachable(self) -> list[Shard]:
@@ -83,7 +82,7 @@ class DelayedTaskService(PeriodicService):
         url = next(self._urls)
         arguments = topology.connection_arguments(self._settings, url)
         arguments["transport_options"].pop("confirm_publish", None)  # it would wait after each message
-        connection: Any = Connection(url, heartbeat=topology.HEARTBEAT, **arguments)  # type: ignore[no-untyped-call]
+        connection: Any = Connection(topology.address(url), heartbeat=topology.HEARTBEAT, **arguments)  # type: ignore[no-untyped-call]
         self._broker_errors = (*connection.connection_errors, *connection.channel_errors, KombuError)
         try:
             connection.connect()

@@ -19,10 +19,12 @@ import psycopg
 
 from beatshard import metrics
 from beatshard.coordination.coordinator import Coordinator
+from beatshard.publishing.database import DatabaseQueues
 from beatshard.publishing.publish_queue import PublishQueue
 from beatshard.publishing.publisher import Batch
 from tocsin.clock import monotonic
 from tocsin.store.shards import Shard, ShardMap, partition_locations
+from tocsin.store.shards.connections import transaction
 from tocsin.store.triggers import partitions
 
 log = logging.getLogger(__name__)
@@ -36,11 +38,20 @@ _INSTANT = timedelta(microseconds=1)
 class Ownership:
     """Partitions with their epochs; only the shard's thread may change them."""
 
-    def __init__(self, shard: Shard, shards: ShardMap, coordinator: Coordinator, out: PublishQueue) -> None:
+    def __init__(
+        self,
+        shard: Shard,
+        shards: ShardMap,
+        coordinator: Coordinator,
+        out: PublishQueue,
+        in_database: DatabaseQueues,
+    ) -> None:
         self._shard = shard
         self._shards = shards
         self._coordinator = coordinator
         self._out = out
+        self._in_database = in_database
+        self._database_queues = frozenset[str]()  # as of the last call of `sync`
         self.owned: dict[int, int] = {}  # partition → epoch
         self._incomplete_since: float | None = None  # since when assigned partitions are missing here
         self._node_id = ""  # the identity under which the partitions were acquired
@@ -66,6 +77,9 @@ class Ownership:
             self.forget()
             self._node_id = node_id
         self.drop(self.owned.keys() - held)
+        earlier_queues, self._database_queues = self._database_queues, self._in_database.names
+        if self._database_queues - earlier_queues:
+            self._store_queued(conn, self.owned)
         surplus = self._coordinator.surplus() & in_shard
         if surplus:
             self.release(conn, surplus)
@@ -112,10 +126,12 @@ class Ownership:
     def _acquire(self, conn: psycopg.Connection[Any], missing: Collection[int]) -> None:
         # Identifies this node in pg_stat_activity and to auditing triggers.
         conn.execute("SELECT set_config('application_name', %s, false)", (f"tocsin beat {self._node_id}",))
-        acquired = partitions.acquire(conn, sorted(missing), self._node_id)
+        acquired = partitions.acquire(conn, sorted(missing), self._node_id, self._in_database.report)
         epochs = {partition.partition: partition.epoch for partition in acquired}
         republished = 0
-        for partition in partitions.behind(conn, list(epochs)):
+        if self._in_database.has_all or self._database_queues:
+            self._store_queued(conn, epochs)
+        for partition in () if self._in_database.has_all else partitions.behind(conn, list(epochs)):
             if self._out.full:
                 del epochs[partition]  # acquired later, when the publisher has room
             else:
@@ -126,6 +142,17 @@ class Ownership:
         log.info(
             "partitions_taken shard=%s count=%d republished=%d", self._shard.name, len(epochs), republished
         )
+
+    def _store_queued(self, conn: psycopg.Connection[Any], of_partitions: Collection[int]) -> None:
+        """Store the messages of queued runs, which may be in a broker that their workers no longer read."""
+        for partition in partitions.behind(conn, list(of_partitions), with_confirmed=True):
+            after = None
+            while True:
+                page = partitions.unpublished(conn, partition, after, limit=_PAGE, with_confirmed=True)
+                with transaction(conn):
+                    self._in_database.store(conn, page.runs)
+                if (after := page.after) is None:
+                    break
 
     def _republish(self, conn: psycopg.Connection[Any], partition: int, epoch: int) -> int:
         count, after = 0, None

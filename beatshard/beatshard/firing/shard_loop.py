@@ -27,6 +27,7 @@ from beatshard.firing.clock_watch import ClockWatch
 from beatshard.firing.due_batches import DueBatches, Pick
 from beatshard.firing.ownership import Ownership
 from beatshard.firing.scan_cursor import ScanCursor
+from beatshard.publishing.database import DatabaseQueues
 from beatshard.publishing.publish_queue import PublishQueue
 from beatshard.publishing.publisher import Publisher
 from tocsin.clock import monotonic
@@ -85,14 +86,19 @@ class ShardLoop:
     """Firing thread of one shard; `stop` and `wake` may be called from any thread."""
 
     def __init__(
-        self, shard: Shard, settings: Settings, coordinator: Coordinator, publisher: Publisher
+        self,
+        shard: Shard,
+        settings: Settings,
+        coordinator: Coordinator,
+        publisher: Publisher,
+        in_database: DatabaseQueues | None = None,
     ) -> None:
         self.shard = shard
         self._settings, self._coordinator = settings, coordinator
-        self._publisher = publisher
+        self._in_database = in_database or DatabaseQueues(settings)
         self._publishing = PublishQueue(shard.name, publisher)
         self._plans = PlanCache(retention=timedelta(days=settings.retention_days))
-        self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing)
+        self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing, self._in_database)
         self._due_batches = DueBatches(settings.recovery_rate)
         self._trigger_cursor, self._lease_cursor = ScanCursor(), ScanCursor()
         self.clock_watch = ClockWatch(shard.name)
@@ -245,6 +251,8 @@ class ShardLoop:
             snapshot = snapshots.oldest(self._conn)
             self._trigger_cursor.observe(snapshot)
             self._lease_cursor.observe(snapshot)
+            if self.shard == self._settings.shards.shards[0]:
+                self._in_database.refresh(self._conn)
         if self._ownership.sync(self._conn):
             self._look_now()
         if now >= self._next_look(now):
@@ -370,6 +378,7 @@ class ShardLoop:
                 teams=self._teams_with_run_quota,
                 since=self._trigger_cursor.since,
                 budget=self._due_batches.budget(pick, monotonic(), self._settings.fire_batch),
+                store=self._in_database.store,
             )
             if pick.late:
                 self._due_batches.spend(result.due)
@@ -418,12 +427,13 @@ class ShardLoop:
 
     def _reap(self, conn: psycopg.Connection[Any]) -> int:
         owned = dict(self._ownership.owned)
-        results = [reaping.reap(conn, owned, since=self._lease_cursor.begin())]
+        store = self._in_database.store
+        results = [reaping.reap(conn, owned, since=self._lease_cursor.begin(), store=store)]
         if results[0].fired_at is None:  # otherwise further leases may be left
             self._lease_cursor.end(None)
         if unclaimed := self._unclaimed:
             keys, age, served = unclaimed.popleft()
-            results.append(reaping.republish(conn, owned, keys, older_than=age, served=served))
+            results.append(reaping.republish(conn, owned, keys, older_than=age, served=served, store=store))
         if unclaimed or results[0].has_more:
             self._next["reap"] = 0.0
         for result in results:

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
-from kombu.connection import Connection
 from kombu.messaging import Producer
 from kombu.utils.json import dumps
 
@@ -47,7 +46,7 @@ class KombuPublisher(ThreadedPublisher):
 
     def _connect(self) -> None:
         url = next(self._urls)
-        self._connection = Connection(url, **topology.connection_arguments(self._settings, url))  # type: ignore[no-untyped-call]
+        self._connection = topology.connection(self._settings, url)
         self._connection.connect()
         self._producer = Producer(self._connection.default_channel)  # type: ignore[no-untyped-call]
         if url.startswith(topology.REDIS):

@@ -53,10 +53,14 @@ class PublishQueue:
 
     def send_runs(self, runs: list[QueuedRun], fired_at: datetime | None, owned: Mapping[int, int]) -> None:
         """Send the runs of one transaction that was made under these epochs."""
-        if runs and fired_at is not None:
+        if not runs or fired_at is None:
+            return
+        if stored := [run for run in runs if run.is_stored]:
+            traces.record(firing_spans, Batch(runs=stored, marks=marks_of(stored, fired_at, owned)))
+        if unsent := [run for run in runs if not run.is_stored]:
             # Urgent tiers go first, because thousands of runs may be due at one instant.
-            runs.sort(key=lambda run: _URGENCY[run.tier])
-            self.send(Batch(runs=runs, marks=marks_of(runs, fired_at, owned)))
+            unsent.sort(key=lambda run: _URGENCY[run.tier])
+            self.send(Batch(runs=unsent, marks=marks_of(unsent, fired_at, owned)))
 
     def write_marks(self, conn: Connection, owned: Mapping[int, int]) -> set[int]:
         """Store what has been confirmed since the last call; return partitions that this node lost.

@@ -1,4 +1,4 @@
-"""Commands that run components: `api`, `beat`, and `dev` for all of them on one machine.
+"""Commands that run components: `api` and `beat`, and `serve` and `dev` for all of them on one machine.
 
 Any number of nodes (`tocsin beat`) share the partitions.
 """
@@ -30,6 +30,7 @@ def api(
         typer.Option("--processes", min=1, max=256, help="Number of API processes, which share the port."),
     ] = 1,
     shared: Annotated[bool, typer.Option("--shared-port", hidden=True)] = False,
+    part: Annotated[list[str] | None, typer.Option("--part", hidden=True)] = None,
 ) -> int:
     """Run the API server until it receives a signal."""
     logs.configure()
@@ -43,7 +44,8 @@ def api(
     from tocsin_api import server
 
     if processes == 1:
-        return server.run(settings, host, port, shared=shared)
+        parts = dict(item.split("=", 1) for item in part or ())
+        return server.run(settings, host, port, shared=shared, parts=parts)
     from tocsin_cli.processes import run_processes
 
     with server.shared_port(host, port) as port, TemporaryDirectory(prefix="tocsin-metrics-") as metrics:
@@ -60,6 +62,28 @@ def beat() -> int:
     from beatshard.node import run
 
     return int(run(settings))
+
+
+@app.command()
+def serve(
+    host: Annotated[str, typer.Option("--host", help="Address to listen on.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option("--port", min=1, max=65_535, help="Port to listen on.")] = 7420,
+    workers: Annotated[
+        int, typer.Option("--workers", min=0, max=256, help="Number of worker processes.")
+    ] = 1,
+    celery_app: Annotated[
+        str, typer.Option("-A", "--app", metavar="APP", help="Also run the beat of this Celery app.")
+    ] = "",
+    scheduler: Annotated[
+        Literal["beatshard.Scheduler", "beatshard.DjangoScheduler"],
+        typer.Option("-S", "--scheduler", help="Scheduler class of the app's beat."),
+    ] = "beatshard.Scheduler",
+) -> int:
+    """Run the API, a scheduler node and workers for production. Needs only TOCSIN_DATABASE_URL."""
+    logs.configure()
+    from tocsin_cli import serving
+
+    return serving.serve(host, port, workers, celery_app, scheduler)
 
 
 class LogFormat(StrEnum):

@@ -27,6 +27,14 @@ MAX_IDLE_SECONDS = 5.0  # shorter than the idle timeout of servers and load bala
 H = TypeVar("H", httpx.Client, httpx.AsyncClient)
 
 
+def _tls_context(server: Server) -> ssl.SSLContext:
+    context = httpx.create_ssl_context(trust_env=server.proxies)
+    context.verify_flags &= (
+        ~ssl.VERIFY_X509_STRICT
+    )  # as in `security/tls.py`, which the client's package lacks
+    return context
+
+
 class _BasePool(Generic[H]):
     """Idle httpx clients, which share their cookies and TLS settings."""
 
@@ -34,7 +42,7 @@ class _BasePool(Generic[H]):
 
     def __init__(self, server: Server, timeout: float, context: ssl.SSLContext | None = None) -> None:
         self._server, self._timeout, self._process_id = server, timeout, os.getpid()
-        self._context = context or httpx.create_ssl_context(trust_env=server.proxies)
+        self._context = context or _tls_context(server)
         self._proxy = proxy_url_for(server.url) if server.proxies else None
         self._cookies = CookieJar()
         self._idle: list[H] = []

@@ -52,12 +52,20 @@ QUIET = "_quiet"  # not a valid pool name
 # `tocsin.run.http` runs a job of kind `http`.
 TASK_PREFIX = "tocsin.run."
 
+DATABASE = "database"  # in place of a broker's URL: the messages are in the table `overflow`
 _AMQP_SCHEMES = ("amqp", "amqps", "pyamqp")
 
 
 def is_amqp(broker_url: str) -> bool:
     """Return whether the broker uses AMQP 0-9-1, which has quorum queues and publisher confirms."""
     return broker_url.split("://", 1)[0] in _AMQP_SCHEMES
+
+
+def broker_kind(broker_url: str) -> str:
+    """Return the name by which processes compare their brokers; the same server can have several addresses."""
+    if broker_url == DATABASE:
+        return DATABASE
+    return "RabbitMQ" if is_amqp(broker_url) else "Redis"
 
 
 @lru_cache(maxsize=4096)  # a node calls it for each message

@@ -31,7 +31,7 @@ from pydantic_settings import (
 from tocsin import json_body
 from tocsin.config.coordinator_address import ZooKeeperAddress, check_zone, parse_auth, parse_coordinator
 from tocsin.config.mail_settings import MailSettings
-from tocsin.config.queues import MAX_SPREAD, is_amqp, parse_pools
+from tocsin.config.queues import DATABASE, MAX_SPREAD, broker_kind, is_amqp, parse_pools
 from tocsin.config.shard_map import ShardMap, parse_shards
 from tocsin.config.variables import read_variable_file
 from tocsin.errors import InvalidError, Problem
@@ -385,7 +385,8 @@ class Settings(
     )
     broker_url: str = Field(
         "amqp://guest:guest@127.0.0.1:5672//",
-        description="Celery broker; several URLs separated by `;` are used for failover.",
+        description="Celery broker; several URLs separated by `;` are used for failover. `database`: PostgreSQL "
+        "takes its place, which is the default of `tocsin serve` and `celery beat`.",
     )
     broker_options: dict[str, Any] = Field(
         {},
@@ -654,6 +655,16 @@ class Settings(
         """Return the brokers, all of one kind, in the order of failover."""
         return parse_brokers(self.broker_url)
 
+    @property
+    def has_broker(self) -> bool:
+        """Return whether messages pass through a broker, and not through the database."""
+        return self.broker_kind != DATABASE
+
+    @property
+    def broker_kind(self) -> str:
+        """Return `database`, `RabbitMQ` or `Redis`."""
+        return broker_kind(self.broker_urls[0])
+
     def with_broker(self, url: str, **options: Any) -> Settings:
         """Return a copy for another broker, with the same shard map. Raises ValueError."""
         return self.model_copy(update={"broker_url": url, "broker_urls": parse_brokers(url), **options})
@@ -733,8 +744,10 @@ _CONNECT_TIMEOUT = re.compile(r"(?<=[?&])connect_timeout=([^&;]*)&?")
 def parse_brokers(text: str) -> list[str]:
     """Return the brokers of TOCSIN_BROKER_URL. Raises ValueError."""
     urls = [url.strip() for url in text.split(";") if url.strip()]
+    if urls == [DATABASE]:
+        return urls
     if not urls or not all("://" in url for url in urls):
-        raise ValueError("write a URL such as amqp://host, or several separated by ;")
+        raise ValueError(f"write a URL such as amqp://host, several separated by ;, or the word {DATABASE}")
     if len({is_amqp(url) for url in urls}) > 1:
         raise ValueError("the brokers must be of one kind, either all RabbitMQ or all Redis")
     for url in urls:

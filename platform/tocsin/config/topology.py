@@ -11,6 +11,7 @@ and both by the kernel if written data is not acknowledged for as long.
 from __future__ import annotations
 
 import hashlib
+import inspect
 import json
 import logging
 import socket
@@ -19,15 +20,18 @@ import uuid
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
+import kombu
 from amqp import Message
 from amqp.exceptions import AccessRefused, ChannelError, NotFound, PreconditionFailed
 from kombu.connection import Connection
 from kombu.entity import Exchange, Queue, binding
+from kombu.utils.url import parse_url
 
 from tocsin.config.queues import DEAD, QUEUES, dead_arguments, is_amqp, queue_arguments
 from tocsin.config.settings import Settings, connect_timeout_in
+from tocsin.errors import InvalidError, Problem
 
 log = logging.getLogger(__name__)
 HEARTBEAT = 5  # seconds between two heartbeats; the connection is closed after twice that without one
@@ -67,12 +71,21 @@ class _TlsOptions(dict[str, Any]):
 
 
 def connection_arguments(settings: Settings, url: str) -> dict[str, Any]:
-    """Return the arguments of kombu's `Connection` to this broker: timeouts, and the operator's options."""
+    """Return the arguments of kombu's `Connection` to this broker's `address`: timeouts and options."""
     return {
         "connect_timeout": connect_timeout(settings),
         "transport_options": {**transport_options(url, connect_timeout(settings)), **settings.broker_options},
         **({"ssl": tls} if (tls := tls_options(settings, url)) else {}),
     }
+
+
+def address(url: str) -> str:
+    """Return the URL for kombu, without the TLS parameters of Redis: with them, kombu would ignore `tls_options`."""
+    if not _tls_parameters(url):
+        return url
+    parts = urlsplit(url)
+    others = [(name, value) for name, value in parse_qsl(parts.query) if not name.startswith("ssl_")]
+    return parts._replace(query=urlencode(others)).geturl()
 
 
 def connect_timeout(settings: Settings) -> float:
@@ -83,28 +96,63 @@ def connect_timeout(settings: Settings) -> float:
 def connection(settings: Settings, url: str) -> Any:
     """Return kombu's connection to this broker, which is not yet open."""
     connect: Any = Connection
-    return connect(url, **connection_arguments(settings, url))
+    return connect(address(url), **connection_arguments(settings, url))
 
 
 def broker_id(urls: Iterable[str], options: Mapping[str, Any]) -> str:
     """Return a hash of a broker's addresses that does not depend on credentials or on default values."""
-    connect: Any = Connection
-    addresses = sorted(
-        f"{info['hostname']}:{info['port']}/{str(info['virtual_host']).strip('/') or 0}"
-        for info in (connect(url).info() for url in urls)
-    )
+    addresses = sorted(map(_location, urls))
     scope = [options.get(name) for name in ("global_keyprefix", "master_name")]
     return hashlib.sha256(json.dumps([addresses, scope]).encode()).hexdigest()[:16]
 
 
+def _location(url: str) -> str:
+    connect: Any = Connection
+    try:
+        info = connect(url).info()
+    except KeyError:  # the scheme is not a transport, which the app then names in `broker_transport`
+        return url.rpartition("@")[2]
+    return f"{info['hostname']}:{info['port']}/{str(info['virtual_host']).strip('/') or 0}"
+
+
 def tls_options(settings: Settings, url: str) -> dict[str, Any]:
     """Return the TLS options of a broker. The certificate of RabbitMQ must be one for its host name."""
+    if url.startswith(REDIS):
+        return _redis_tls_options(settings, url)
     checked = settings.broker_tls.get("cert_reqs") != ssl.CERT_NONE
     if checked and (url.startswith("amqps:") or (settings.broker_tls and is_amqp(url))):
         if urlsplit(url).hostname == "localhost":  # kombu connects to 127.0.0.1 and would check that name
             return {"server_hostname": "localhost", **settings.broker_tls}
         return _TlsOptions({"server_hostname": None, **settings.broker_tls})
     return dict(settings.broker_tls)
+
+
+def _tls_parameters(url: str) -> dict[str, Any]:
+    parse: Any = parse_url
+    with suppress(KeyError):  # a misspelt value stays in the URL, where kombu refuses it
+        return parse(url).get("ssl", {}) if url.startswith("rediss:") else {}
+    return {}
+
+
+def _redis_tls_options(settings: Settings, url: str) -> dict[str, Any]:
+    from redis import SSLConnection  # processes with RabbitMQ do without redis-py
+
+    options = _tls_parameters(url) or settings.broker_tls
+    if options and "ssl_exclude_verify_flags" in inspect.signature(SSLConnection).parameters:
+        return {"ssl_exclude_verify_flags": [ssl.VERIFY_X509_STRICT], **options}  # as in `security/tls.py`
+    return dict(options)
+
+
+def check_redis_client(settings: Settings) -> None:
+    """Raise InvalidError if kombu refuses the installed redis-py, which it would only do when it connects."""
+    if not settings.broker_urls[0].startswith(REDIS):
+        return
+    import redis
+
+    if kombu.VERSION[:2] >= (5, 7) and redis.VERSION[:2] < (6, 1):
+        detail = f"kombu {kombu.__version__} cannot use Redis through redis-py {redis.__version__}"
+        fix = "run pip install 'redis>=6.1', or keep that version with pip install 'celery<5.7'"
+        raise InvalidError([Problem(pointer="TOCSIN_BROKER_URL", code="setting", detail=detail, fix=fix)])
 
 
 def is_unverified(settings: Settings) -> bool:

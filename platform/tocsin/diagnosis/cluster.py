@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any
 
 import psycopg
 
 from tocsin.config import topology
+from tocsin.config.queues import DATABASE
 from tocsin.config.settings import Settings
 from tocsin.diagnosis.findings import Finding, finding
+from tocsin.store.cluster import brokers
 from tocsin.store.schema import revisions
 from tocsin.store.shards import Shard, connect, first_shard, partition_locations
 from tocsin.store.shards.connections import Connection
@@ -38,6 +41,11 @@ class Cluster:
     def first(self) -> Connection | None:
         """First shard, which stores the data that belongs to no partition."""
         return None if self.is_first_wrong else self.databases.get(self.settings.shards.shards[0])
+
+    def node_brokers(self) -> dict[str, str]:
+        """Return the kind of each node's broker."""
+        rows = (conn.execute(brokers.OF_NODES.encode()) for conn in self.databases.values())
+        return dict(chain.from_iterable(rows))
 
 
 def open_databases(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
@@ -84,7 +92,13 @@ def first_database(cluster: Cluster) -> Iterator[Finding]:
 
 
 def open_broker(cluster: Cluster, stack: ExitStack) -> Iterator[Finding]:
-    """Connect to every broker. The first reachable one is checked."""
+    """Connect to every broker. The first reachable one is checked.
+
+    Without TOCSIN_BROKER_URL, the nodes show whether the installation has a broker.
+    """
+    is_default = "broker_url" not in cluster.settings.model_fields_set
+    if not cluster.settings.has_broker or (is_default and set(cluster.node_brokers().values()) == {DATABASE}):
+        return
     for url in cluster.settings.broker_urls:
         broker = stack.enter_context(topology.connection(cluster.settings, url))
         try:

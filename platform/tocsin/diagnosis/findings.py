@@ -150,6 +150,7 @@ KINDS: dict[str, Kind] = {
         "run rabbitmqctl set_permissions -p '{vhost}' '{user}'"
         " '^(tocsin[.@]|celery).*' '.*' '^(tocsin[.@]|celery).*'",
     ),
+    "broker_differs": Kind(W, "give all nodes and workers the same TOCSIN_BROKER_URL"),
     "broker_unverified": Kind(W, "{remedy}"),
     "broker_old": Kind(E, "upgrade the server to RabbitMQ {wanted} or newer"),
     "broker_blocked": Kind(

@@ -13,7 +13,7 @@ from tocsin.diagnosis.cluster import Cluster
 from tocsin.diagnosis.findings import Finding, finding
 from tocsin.model.access import EXPIRES_SOON
 from tocsin.model.status import Tier
-from tocsin.store.cluster import releases
+from tocsin.store.cluster import brokers, releases
 from tocsin.store.cluster.state import REMEMBERED
 from tocsin.store.runs import backlog
 from tocsin.store.runs.backlog import QueueGroup
@@ -89,6 +89,15 @@ def broker(cluster: Cluster) -> Iterator[Finding]:
         return
     if reason := topology.refusal(cluster.broker):
         yield finding("broker_blocked", f"the broker accepts no messages: {reason}")
+
+
+def worker_brokers(cluster: Cluster) -> Iterator[Finding]:
+    """Check that each worker can read the messages of all nodes."""
+    nodes = cluster.node_brokers().items()
+    workers = cluster.first.execute(brokers.OF_WORKERS.encode()).fetchall() if cluster.first else []
+    for kind, worker in {kind: worker for worker, kind in workers}.items():
+        if mismatch := brokers.mismatch(kind, nodes):
+            yield finding("broker_differs", f"worker {worker} {mismatch}")
 
 
 def broker_certificate(cluster: Cluster) -> Iterator[Finding]:
@@ -181,6 +190,7 @@ CHECKS: tuple[Callable[[Cluster], Iterator[Finding]], ...] = (
     lost,
     versions,
     broker,
+    worker_brokers,
     broker_certificate,
     queues,
     served,

@@ -15,7 +15,12 @@ SHARED_BROKER = "tocsin"
 
 
 def broker_of(app: Celery, settings: Settings) -> str:
-    """Return the ID of an app's broker. That of tocsin has a fixed one, however each machine spells its address."""
+    """Return the ID of an app's broker. That of tocsin has a fixed one, however each machine spells its address.
+
+    Without a broker of its own, this process cannot tell whether other workers send to that of the app.
+    """
+    if not settings.has_broker:
+        return SHARED_BROKER
     urls = app.conf.broker_write_url or app.conf.broker_url or "amqp://"
     broker = topology.broker_id(
         urls.split(";") if isinstance(urls, str) else urls, app.conf.broker_transport_options or {}

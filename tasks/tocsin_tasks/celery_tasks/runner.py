@@ -85,6 +85,7 @@ _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
 _NEEDS_APP = "only its Celery app knows the queue of {}: start a worker with TOCSIN_CELERY_APP"
 _NEEDS_BROKER = "the Celery app {!r} uses another broker: start a worker with that app in TOCSIN_CELERY_APP"
+_NEEDS_ANY_BROKER = "this worker has no broker for {}: start a worker with TOCSIN_CELERY_APP"
 _FORGET = 60.0  # seconds after the last failed sending
 
 
@@ -252,6 +253,8 @@ class CeleryRunner(Runner):
             named_app, is_routed = claimed.beat_app, bool(task.queue)
         has_task = own_app is not None and name in app.tasks
         self._directory.check(claimed, own_app, name, app=named_app, has_task=has_task, has_queue=is_routed)
+        if own_app is None and not self._settings.has_broker:
+            raise OtherWorkerError(_NEEDS_ANY_BROKER.format(name))
         if own_app is None and needs_app and not is_routed:
             raise OtherWorkerError(_NEEDS_APP.format(name))
         if (
@@ -442,7 +445,9 @@ def app_of(settings: Settings) -> Celery:
         refuse_green_threads()
     else:
         app = OwnBrokerApp("tocsin-sender")
-        app.conf.update(broker_url=settings.broker_urls, task_ignore_result=True)
+        app.conf.update(
+            broker_url=[topology.address(url) for url in settings.broker_urls], task_ignore_result=True
+        )
         app.conf.broker_transport_options = settings.broker_options
         app.conf.broker_use_ssl = topology.tls_options(settings, settings.broker_urls[0]) or None
     return app

@@ -25,7 +25,7 @@ from tocsin.ids import RunKey
 from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW, admission_target
 from tocsin.security.callback_token import new_secrets
-from tocsin.store.attempts.overflow import Message
+from tocsin.store.attempts.overflow import Message, read_notification
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.shards.partition_locations import PartitionMovedError
@@ -60,7 +60,9 @@ class Claimer:
         self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
         self._admission = group.attempts.admission
         self._waiting = Inbox()
-        self._lines = Lines(self._admission, store, self._acks, group.queues)
+        self._lines = Lines(
+            self._admission, store, self._acks, group.queues, has_broker=group.settings.has_broker
+        )
         self._lines_size = 0  # as of the last round
         self._is_cordoned = False
         self._in_claim = 0
@@ -74,10 +76,11 @@ class Claimer:
         self._waiting.add(delivery)
         self._arrived.set()
 
-    def overflow_notified(self, queue: str) -> None:
-        """Handle a notification that a worker has stored messages of this queue."""
-        if queue in self._group.queues:
-            self._lines.search_soon()
+    def overflow_notified(self, payload: str) -> None:
+        """Handle a notification that a node or a worker has stored messages."""
+        line, added_at = read_notification(payload)
+        if line.queue in self._group.queues:
+            self._lines.announce(line, added_at)
             self._arrived.set()
 
     def cordon(self, is_cordoned: bool) -> None:

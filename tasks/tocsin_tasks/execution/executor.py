@@ -29,7 +29,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.model.status import Duty, Tier
 from tocsin.runtime.cancellation import cancel_tasks
 from tocsin.store.attempts import overdue
-from tocsin.store.cluster import workers
+from tocsin.store.cluster import brokers, workers
 from tocsin.store.dead_letters import dead_messages
 from tocsin.store.dead_letters.dead_messages import DeadMessage
 from tocsin.store.shards import async_connections
@@ -257,6 +257,7 @@ class Executor:
         interval = self._settings.heartbeat_interval
         try:
             await _quietly(connection, self._join_pool)
+            await _quietly(connection, self._compare_brokers)
             while True:
                 await _quietly(connection, lambda conn: self._register(conn, timedelta(seconds=3 * interval)))
                 await asyncio.sleep(interval)
@@ -290,6 +291,11 @@ class Executor:
         for group in self._groups.values():
             group.available_since = min(group.available_since, since)
 
+    async def _compare_brokers(self, conn: async_connections.Connection) -> None:
+        nodes = await (await conn.execute(brokers.OF_NODES.encode())).fetchall()
+        if mismatch := brokers.mismatch(self._settings.broker_kind, nodes):
+            logger.warning("broker_differs: this worker %s; give both the same TOCSIN_BROKER_URL", mismatch)
+
     async def _register(self, conn: async_connections.Connection, lease: timedelta) -> None:
         duty, worker_count = await workers.register(
             conn,
@@ -301,6 +307,7 @@ class Executor:
             down=self.hosts_down(),
             slot_holders=[holder for group in self._groups.values() for holder in group.slot_holders()],
             teams=self._settings.served_teams.column,
+            broker=self._settings.broker_kind,
             lease=lease,
         )
         now = clock.monotonic()

@@ -1,6 +1,7 @@
 """Runs of one shard that wait for admission: briefly in memory, and then in the table `overflow`.
 
-Messages leave the memory after HOLD_SECONDS, so that they do not fill the prefetch window.
+Messages leave the memory after HOLD_SECONDS, so that they do not fill the prefetch window. The messages that a node
+has stored arrive through the lines without a target.
 Used only by the claimer's loop.
 """
 
@@ -9,11 +10,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
 from math import inf
 
 from tocsin import clock
-from tocsin.ids import RunKey
-from tocsin.store.attempts.overflow import Line, Message
+from tocsin.store.attempts.overflow import FRONT, Line, Message, Taken
 from tocsin_tasks.execution.admission import Admission, rank_of
 from tocsin_tasks.execution.pg_listener import Notification
 from tocsin_tasks.execution.run_store import RunStore
@@ -22,7 +23,11 @@ from tocsin_tasks.messages.strategy import Delivery
 
 HOLD_SECONDS = 0.25
 SEARCH_SECONDS = 5.0  # between two searches for the lines of other workers, if no notification arrives
+POLL_SECONDS = 1.0  # the same without a broker
 MIN_SEARCH_SECONDS = 0.1
+# An old snapshot makes a search slow. The pause after it is this multiple of its duration, up to the maximum.
+SEARCH_PAUSE_FACTOR = 20
+MAX_SEARCH_PAUSE = 10.0
 DELETE_SECONDS = 1.0  # for which deletions are gathered
 
 
@@ -32,7 +37,12 @@ class _Waiting:
 
     taken: deque[Delivery] = field(default_factory=deque)
     has_stored: bool = False
+    since: datetime = FRONT  # no stored message that this worker knows of is older
     received: deque[Delivery] = field(default_factory=deque)
+
+    def note_stored(self, since: datetime) -> None:
+        self.since = min(self.since, since) if self.has_stored else since
+        self.has_stored = True
 
     def in_memory(self) -> deque[Delivery]:
         return self.taken or self.received
@@ -41,8 +51,9 @@ class _Waiting:
 class StoredMessage(Notification):
     """Message that was taken from the overflow of the shard of `lines`."""
 
-    def __init__(self, queue: str, lines: Lines) -> None:
-        super().__init__(queue)
+    def __init__(self, taken: Taken, lines: Lines) -> None:
+        super().__init__(taken.message.line.queue)
+        self.taken = taken
         self.lines = lines
 
 
@@ -50,12 +61,21 @@ class Lines:
     """Lines of one shard and group of slots."""
 
     def __init__(
-        self, admission: Admission, store: RunStore, acks: Acknowledgements, queues: Collection[str]
+        self,
+        admission: Admission,
+        store: RunStore,
+        acks: Acknowledgements,
+        queues: Collection[str],
+        *,
+        has_broker: bool = True,
     ) -> None:
         self._admission, self._store, self._acks, self._queues = admission, store, acks, queues
         self._lines: dict[Line, _Waiting] = {}  # the line with the next turn first
-        self._searched_at, self._search_at = -inf, 0.0 if queues else inf
-        self._claimed: list[RunKey] = []  # whose stored messages are not deleted yet
+        self._announced: dict[Line, datetime] = {}  # by nodes, since the last round
+        self._search_seconds = SEARCH_SECONDS if has_broker else POLL_SECONDS
+        self._earliest_search = -inf
+        self._search_at = 0.0 if queues else inf
+        self._claimed: list[Taken] = []  # that are not deleted yet
         self._delete_at = inf
 
     def __bool__(self) -> bool:
@@ -75,9 +95,12 @@ class Lines:
         heads = (held[0] for runs in self._lines.values() for held in (runs.taken, runs.received) if held)
         return min(self._search_at, self._delete_at, *(head.arrived + HOLD_SECONDS for head in heads))
 
-    def search_soon(self) -> None:
-        """Look for new lines, because a worker has stored messages."""
-        self._search_at = min(self._search_at, self._searched_at + MIN_SEARCH_SECONDS)
+    def announce(self, line: Line, added_at: datetime | None) -> None:
+        """Note the messages that a node has stored; without a time, search for those of a worker."""
+        if added_at is None:
+            self._search_at = min(self._search_at, self._earliest_search)
+        else:
+            self._announced[line] = min(added_at, self._announced.get(line, added_at))
 
     def admit(self, delivery: Delivery) -> bool:
         """Give the delivery a slot, or add it to its line."""
@@ -109,10 +132,14 @@ class Lines:
             for line, count in counts.items()
             if (runs := self._lines[line]).has_stored and count > len(runs.taken)
         }
-        for line, key, attempt, hint in await self._store.take_overflow(missing) if missing else ():
-            message = StoredMessage(line.queue, self)
-            delivery = Delivery(message=message, key=key, attempt=attempt, kind=line.kind, target=hint)
-            self._lines[line].taken.append(delivery)
+        since = {line: self._lines[line].since for line in missing}
+        for taken in await self._store.take_overflow(missing, since) if missing else ():
+            line, key, attempt, hint = taken.message
+            message, runs = StoredMessage(taken, self), self._lines[line]
+            runs.taken.append(
+                Delivery(message=message, key=key, attempt=attempt, kind=line.kind, target=hint)
+            )
+            runs.since = taken.added_at
             missing[line] -= 1
         for line, count in missing.items():
             self._lines[line].has_stored = count == 0
@@ -120,13 +147,13 @@ class Lines:
     def acknowledge(self, delivery: Delivery) -> None:
         """Acknowledge a message of the broker or of any shard's overflow."""
         if isinstance(delivery.message, StoredMessage):
-            delivery.message.lines.delete_later(delivery.key)
+            delivery.message.lines.delete_later(delivery.message.taken)
         else:
             self._acks.settle(delivery.message, Verdict.ACK)
 
-    def delete_later(self, key: RunKey) -> None:
+    def delete_later(self, taken: Taken) -> None:
         """Delete a taken message with the next batch."""
-        self._claimed.append(key)
+        self._claimed.append(taken)
         self._delete_at = min(self._delete_at, clock.monotonic() + DELETE_SECONDS)
 
     async def maintain(self) -> None:
@@ -138,13 +165,25 @@ class Lines:
                 line: runs for line, runs in self._lines.items() if runs.has_stored or runs.in_memory()
             }
         if now >= self._delete_at:
-            keys, self._claimed, self._delete_at = self._claimed, [], inf
-            await self._store.delete_overflow(keys)
+            claimed, self._claimed, self._delete_at = self._claimed, [], inf
+            await self._store.delete_overflow(claimed)
         if now >= self._search_at:
-            self._searched_at, self._search_at = now, now + SEARCH_SECONDS
-            # A spare shard may have no tables yet.
-            for line in await self._store.overflow_lines(self._queues) if self._store.partitions() else ():
-                self._lines.setdefault(line, _Waiting()).has_stored = True
+            await self._search()
+        while self._announced:
+            line, added_at = self._announced.popitem()
+            self._lines.setdefault(line, _Waiting()).note_stored(added_at)
+
+    async def _search(self) -> None:
+        began = clock.monotonic()
+        self._earliest_search = began + MIN_SEARCH_SECONDS
+        self._search_at = began + self._search_seconds
+        if not self._store.partitions():  # a spare shard may have no tables yet
+            return
+        for line, added_at in (await self._store.overflow_lines(self._queues)).items():
+            self._lines.setdefault(line, _Waiting()).note_stored(added_at)
+        pause = min(SEARCH_PAUSE_FACTOR * (clock.monotonic() - began), MAX_SEARCH_PAUSE)
+        self._earliest_search = max(self._earliest_search, began + pause)
+        self._search_at = max(self._search_at, self._earliest_search)
 
     async def _store_messages(self, arrived_before: float) -> None:
         """Store the lines whose first message is too old, and the messages that wait behind stored ones."""
@@ -159,7 +198,7 @@ class Lines:
                 [Message(line, d.key, d.attempt, d.target) for line, held in leaving for d in held]
             )
         for line, held in leaving:
-            self._lines[line].has_stored = True
+            self._lines[line].note_stored(min(map(_added_at, held)))
             while held:
                 self.acknowledge(held.popleft())
 
@@ -169,3 +208,8 @@ class Lines:
             for held in (runs.taken, runs.received):
                 while held and held[0].arrived <= arrived_before:
                     yield held.popleft()
+
+
+def _added_at(delivery: Delivery) -> datetime:
+    """Return a time that is not later than that of the delivery's row, which keeps its time in another line."""
+    return delivery.message.taken.added_at if isinstance(delivery.message, StoredMessage) else FRONT

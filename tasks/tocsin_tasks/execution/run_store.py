@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TypeVar
 
 import psycopg
@@ -22,7 +22,7 @@ from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.attempts import forwarding, large_tasks, leases, overflow
 from tocsin.store.attempts import results as attempt_results
-from tocsin.store.attempts.overflow import Line, Message
+from tocsin.store.attempts.overflow import Line, Message, Taken
 from tocsin.store.attempts.records import Claimed, Lease, Result
 from tocsin.store.shards import Shard, ShardMap, partition_locations
 from tocsin.store.shards.async_connections import Connection
@@ -88,17 +88,17 @@ class RunStore:
         """Store messages whose runs must wait."""
         await self._run(lambda conn: overflow.add(conn, messages))
 
-    async def overflow_lines(self, queues: Collection[str]) -> list[Line]:
-        """Return the lines of these queues that have stored messages."""
+    async def overflow_lines(self, queues: Collection[str]) -> dict[Line, datetime]:
+        """Return the lines of these queues that have stored messages, with the time of the first one."""
         return await self._run(lambda conn: overflow.lines(conn, queues))
 
-    async def take_overflow(self, counts: Mapping[Line, int]) -> list[Message]:
-        """Take up to this many stored messages of each line."""
-        return await self._run(lambda conn: overflow.take(conn, counts))
+    async def take_overflow(self, counts: Mapping[Line, int], since: Mapping[Line, datetime]) -> list[Taken]:
+        """Take up to this many stored messages of each line, from these times on."""
+        return await self._run(lambda conn: overflow.take(conn, counts, since))
 
-    async def delete_overflow(self, keys: Sequence[RunKey]) -> None:
+    async def delete_overflow(self, taken: Sequence[Taken]) -> None:
         """Delete taken messages."""
-        await self._run(lambda conn: overflow.delete(conn, keys))
+        await self._run(lambda conn: overflow.delete(conn, taken))
 
     async def start_poison_run(self, lease: Lease) -> bool:
         """Store that a suspected poison run starts now; return False when it must not start."""

@@ -106,6 +106,10 @@ class TocsinConsumer(Consumer):  # type: ignore[misc]
 
     def on_connection_error_after_connected(self, exc: Exception) -> None:
         """Wait also if the broker refuses an operation on an open connection, such as consuming from a queue."""
+        # With Redis, kombu 5.7 crashes if it returns held messages through the lost connection. The executor still
+        # has their runs, and the visibility timeout returns the messages.
+        for channel in getattr(getattr(self.connection, "_transport", None), "channels", ()):
+            channel.do_restore = False
         super().on_connection_error_after_connected(exc)
         if isinstance(exc, self.connection_errors) and not isinstance(exc, ChannelError):
             return  # the connection was lost: reconnect immediately

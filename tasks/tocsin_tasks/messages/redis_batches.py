@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any
 
 from kombu.transport.virtual import QoS
@@ -33,6 +34,14 @@ _IN_MEMORY: Any = QoS  # the methods of this base class do not write to Redis
 OnMessage = Callable[[Any], None]
 
 
+@lru_cache(1)
+def _take_script(pool: Any) -> Any:
+    """Return the script for EVALSHA, on a client without kombu's prefix; a user of a managed Redis may lack EVAL."""
+    from redis import Redis  # workers with RabbitMQ do without redis-py
+
+    return Redis(connection_pool=pool).register_script(_TAKE)
+
+
 def with_backlog(on_message: OnMessage, accept: Any) -> OnMessage:
     """Return a handler that also receives the backlog behind each message, within the prefetch count."""
 
@@ -40,14 +49,12 @@ def with_backlog(on_message: OnMessage, accept: Any) -> OnMessage:
         on_message(message)
         channel, queue = message.channel, message.delivery_info.get("routing_key")
         if count := min(MAX_BATCH, channel.qos.can_consume_max_estimate()) if queue else 0:
-            keys = (
+            keys = [
                 channel.global_keyprefix + key
                 for key in (queue, channel.unacked_key, channel.unacked_index_key)
-            )
-            with channel.conn_or_acquire() as client:
-                items = client.eval(
-                    _TAKE, 3, *keys, count, LEFT_IN_QUEUE, clock.now().timestamp(), json.dumps(queue)
-                )
+            ]
+            arguments = [count, LEFT_IN_QUEUE, clock.now().timestamp(), json.dumps(queue)]
+            items = _take_script(channel.pool)(keys, arguments)
             for item in items:
                 following = channel.Message(json.loads(item), channel=channel)
                 following.accept = accept

@@ -59,6 +59,14 @@ def test_redis_with_certificates_and_a_key_prefix(
             assert receive(url, tls, options) == "team.tick"
 
 
+def test_broker_of_another_kind_gets_the_tasks(tmp_path: Path, database_url: str) -> None:
+    options = dict.fromkeys(("data_folder_in", "data_folder_out"), str(tmp_path))
+    options["control_folder"] = str(tmp_path / "control")
+    with beat(database_url, "filesystem://", options) as process:
+        assert receive("filesystem://", {}, options) == "team.tick"
+    assert process.text().count("delayed_tasks_disabled") == 1
+
+
 @pytest.mark.long
 def test_rabbitmq_with_an_authority_of_the_team(
     tmp_path: Path, certificates: dict[str, str], database_url: str

@@ -9,7 +9,7 @@ import pytest
 from celery import Celery
 from kombu import Connection
 
-from beatshard.celery_beat.scheduler import BeatError, Scheduler, settings_of
+from beatshard.celery_beat.scheduler import Scheduler, settings_of
 from tests.beatshard.celery_beat.beat_processes import hooked_beat
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
@@ -80,15 +80,10 @@ def test_methods_of_the_scheduler_change_the_entries() -> None:
     assert tasks() == {"e": "merged"}
 
 
-def test_broker_of_the_app_is_checked_under_its_own_name(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("broker", ["sqs://", "redis+socket:///run/redis.sock?virtual_host=2"])
+def test_own_messages_do_not_use_the_broker_of_the_app(broker: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("TOCSIN_BROKER_URL", raising=False)
-    socket = "redis+socket:///run/redis.sock?virtual_host=2"
-    assert settings_of(Celery(broker=socket, set_as_current=False), needs_database=False).broker_urls == [
-        socket
-    ]
-    with pytest.raises(BeatError, match="the app's broker_url") as refused:
-        settings_of(Celery(broker="redis://127.0.0.1/zero", set_as_current=False), needs_database=False)
-    assert "TOCSIN_BROKER_URL" not in str(refused.value)
+    assert not settings_of(Celery(broker=broker, set_as_current=False), needs_database=False).has_broker
 
 
 @pytest.mark.slow

@@ -13,10 +13,12 @@ import pytest
 
 from tests.e2e.combined.backlogs.cluster import SETTINGS, Cluster
 from tests.e2e.combined.backlogs.sequence import Sequence
+from tests.e2e.combined.backlogs.without_broker import ClusterWithoutBroker
 from tests.e2e.combined.deployment import deployed
 from tests.support import previous
 from tests.support.databases import Databases
 from tests.support.paths import ROOT
+from tocsin.config.queues import DATABASE
 
 FAULTS_OF_RELEASE_0_6 = {
     "waits_after_outage",
@@ -31,10 +33,13 @@ FAULTS_OF_RELEASE_0_6 = {
 }
 
 
-@pytest.fixture(scope="module")
-def cluster(databases: Databases, template_database: str) -> Iterator[Cluster]:
+@pytest.fixture(scope="module", params=["broker", DATABASE])
+def cluster(request, databases: Databases, template_database: str) -> Iterator[Cluster]:
     name = databases.create(template=template_database)
-    with deployed(databases.server.url_of(name), Cluster, **SETTINGS) as deployment:
+    kind, settings = Cluster, SETTINGS
+    if request.param == DATABASE:
+        kind, settings = ClusterWithoutBroker, SETTINGS | {"broker_url": DATABASE}
+    with deployed(databases.server.url_of(name), kind, **settings) as deployment:
         yield deployment
     databases.drop(name)
 

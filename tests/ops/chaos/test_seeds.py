@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,14 +15,22 @@ from chaos.trial import Options, run
 pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 SMALL = Shape(nodes=2, workers=2, databases=2, rabbits=1, zookeepers=1)
-FAULTS = {1: ["kill-beat", "pause-worker", "hanging-target"], 2: ["lost-commit", "kill-worker", "pause-beat"]}
+FAULTS = {
+    1: ["kill-beat", "pause-worker", "hanging-target"],
+    2: ["lost-commit", "kill-worker", "pause-beat"],
+    3: ["restart-postgres", "kill-beat", "kill-worker"],
+}
 # On a busy machine runs can be late and a four-second lease can expire; `make chaos` checks those as well.
 TIMED = {"late", "unjustified"}
 
 
-@pytest.mark.parametrize("seeds", [[2], pytest.param([1, 2], marks=pytest.mark.long)], ids=["one", "two"])
-def test_seeds_of_cheap_faults(tmp_path: Path, seeds: list[int]) -> None:
-    with Cluster(tmp_path, SMALL) as cluster:
+@pytest.mark.parametrize(
+    ("rabbits", "seeds"),
+    [(1, [2]), (0, [3]), pytest.param(1, [1, 2], marks=pytest.mark.long)],
+    ids=["one", "database", "two"],
+)
+def test_seeds_of_cheap_faults(tmp_path: Path, rabbits: int, seeds: list[int]) -> None:
+    with Cluster(tmp_path, replace(SMALL, rabbits=rabbits)) as cluster:
         for seed in seeds:
             names = FAULTS[seed]
             options = Options(seed=seed, seconds=18, names=names, size=0.5, hold=5, calm=1)

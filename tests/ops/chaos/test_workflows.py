@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,12 @@ TOKENS = [f"t{number}" for number in range(LINKS)]
 def test_worker_and_a_node_die_under_forty_workflows(tmp_path: Path) -> None:
     with Cluster(tmp_path, SMALL, more=environment) as cluster:
         assert run(cluster, 1, 40, ["kill-worker", "kill-beat"], 240.0, pause=1.0) == []
+
+
+@pytest.mark.slow
+def test_workflows_without_a_broker_survive_a_worker_and_a_restart_of_postgres(tmp_path: Path) -> None:
+    with Cluster(tmp_path, replace(SMALL, rabbits=0, databases=1), more=environment) as cluster:
+        assert run(cluster, 1, 20, ["kill-worker", "restart-postgres"], 240.0, pause=1.0) == []
 
 
 @pytest.mark.long

@@ -7,6 +7,8 @@ from kombu.pidbox import Mailbox
 
 from tocsin.config import topology
 from tocsin.config.settings import Settings
+from tocsin.config.topology import broker_id
+from tocsin.errors import InvalidError
 from tocsin_tasks.app import make_app
 
 _WARNING = "broker_unverified"
@@ -53,3 +55,17 @@ def test_control_queue_is_exclusive_with_the_default_of_celery_5_6() -> None:
     mailbox: Mailbox = make_app(Settings(broker_url="amqp://broker//")).control.mailbox
     mailbox.queue_exclusive = False
     assert mailbox.get_queue("worker").exclusive
+
+
+def test_worker_names_the_versions_of_redis_py_that_kombu_accepts(monkeypatch) -> None:
+    monkeypatch.setattr("redis.VERSION", (5, 2, 1))
+    monkeypatch.setattr("kombu.VERSION", (5, 7, 0))
+    make_app(Settings(broker_url="amqp://broker"))
+    with pytest.raises(InvalidError, match=r"pip install 'redis>=6\.1'"):
+        make_app(Settings(broker_url="redis://broker/0"))
+
+
+def test_broker_whose_url_names_no_transport_has_an_id_without_its_credentials() -> None:
+    urls = ("https://a:1@sqs.example.com", "https://b:2@sqs.example.com", "https://a:1@other.example.com")
+    first, same, other = (broker_id([url], {}) for url in urls)
+    assert first == same != other

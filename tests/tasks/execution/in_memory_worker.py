@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -17,7 +17,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.security.envelope import Keyring
-from tocsin.store.attempts.overflow import Line, Message
+from tocsin.store.attempts.overflow import FRONT, Line, Message, Taken
 from tocsin.store.attempts.records import Claimed, Ending, Lease, Result
 from tocsin.store.shards import Shard, ShardMap
 from tocsin.store.shards.partition_locations import PartitionMovedError
@@ -123,10 +123,10 @@ class MemoryStore:
         self._database.answer()
         self._database.overflow |= {message.key: message for message in messages}
 
-    async def overflow_lines(self, queues: Collection[str]) -> list[Line]:
-        return [message.line for message in self._database.overflow.values()]
+    async def overflow_lines(self, queues: Collection[str]) -> dict[Line, datetime]:
+        return {message.line: FRONT for message in self._database.overflow.values()}
 
-    async def take_overflow(self, counts: Mapping[Line, int]) -> list[Message]:
+    async def take_overflow(self, counts: Mapping[Line, int], since: Mapping[Line, datetime]) -> list[Taken]:
         self._database.answer()
         stored = self._database.overflow
         taken = [
@@ -134,9 +134,9 @@ class MemoryStore:
             for line, count in counts.items()
             for m in [m for m in stored.values() if m.line == line][:count]
         ]
-        return [stored.pop(message.key) for message in taken]
+        return [Taken(stored.pop(message.key), FRONT, FRONT) for message in taken]
 
-    async def delete_overflow(self, keys: Sequence[RunKey]) -> None:
+    async def delete_overflow(self, taken: Sequence[Taken]) -> None:
         pass
 
     def _away(self, requested: Iterable[Lease], written: Iterable[RunKey]) -> set[int]:

@@ -28,7 +28,15 @@ from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.connections import named_rows, session_settings
 from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.transitions import attempts, details, edits, queueing
-from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
+from tocsin.store.triggers.partitions import (
+    ALL_TIME,
+    Owned,
+    QueuedRun,
+    StoreMessages,
+    fenced,
+    queued_run,
+    store_none,
+)
 
 PAGE = 500  # maximum runs of one round
 
@@ -53,7 +61,14 @@ class ReapResult:
         return sum(status == "cancelled" for *_, status in self.ended)
 
 
-def reap(conn: Connection, owned: Owned, *, limit: int = PAGE, since: datetime = ALL_TIME) -> ReapResult:
+def reap(
+    conn: Connection,
+    owned: Owned,
+    *,
+    limit: int = PAGE,
+    since: datetime = ALL_TIME,
+    store: StoreMessages = store_none,
+) -> ReapResult:
     """Queue runs whose lease expired again, or end them when their attempts are used up.
 
     First checks without locks whether there are any: mostly there are none, and locks are written to the WAL.
@@ -83,6 +98,7 @@ def reap(conn: Connection, owned: Owned, *, limit: int = PAGE, since: datetime =
                 result.ended.append((run.namespace, run.task_kind, run.status))
         if blocking:
             result.released = conn.execute(RELEASE_OF_JOBS, jobs).rowcount
+        store(conn, result.runs)
         result.has_more = bool(later and (result.runs or result.ended))
     return result
 
@@ -178,6 +194,7 @@ def republish(
     *,
     older_than: float,
     served: Sequence[str] | None = None,
+    store: StoreMessages = store_none,
 ) -> ReapResult:
     """Return those of these runs for publishing that are still unclaimed. They must be one of their `groups`.
 
@@ -190,6 +207,7 @@ def republish(
             arguments |= {"now": args["now"], "age": timedelta(seconds=older_than)}
             rows = named_rows(conn, Days.of_keys(keys).bind(queueing.REPUBLISH), arguments)
             result.runs = [queued_run(row) for row in rows if served is None or _queue_of(row) in served]
+            store(conn, result.runs)
     return result
 
 

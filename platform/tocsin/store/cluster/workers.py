@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from tocsin import __version__
 from tocsin.config.queues import own_kind, release_of
 from tocsin.model.status import Duty
-from tocsin.store.cluster import features
+from tocsin.store.cluster import brokers, features
 from tocsin.store.shards.async_connections import (
     Connection,
 )
@@ -65,12 +65,13 @@ async def register(
     down: Sequence[str] = (),
     slot_holders: Sequence[SlotHolder] = (),
     teams: Sequence[str] | None = None,
+    broker: str = "",
     lease: timedelta,
 ) -> tuple[Duty, int]:
     """Upsert the worker's registration, valid for `lease`.
 
     Returns the state that an operator requested for it, and the number of registered workers. `down` lists the hosts
-    that do not respond to this worker.
+    that do not respond to this worker. `broker` is the kind of its broker.
     """
     row = {"worker": worker, "tiers": list(tiers), "slots": slots, "running": running, "lease": lease}
     row |= {
@@ -79,7 +80,8 @@ async def register(
         "slot_holders": json.dumps([holder._asdict() for holder in slot_holders]),
         "release": max((release_of(queue) for queue in queues if own_kind(queue)), default="") or None,
     }
-    row |= {"version": __version__, "features": features.names(), "teams": teams}
+    names = [*features.names(), brokers.feature_of(broker)] if broker else features.names()
+    row |= {"version": __version__, "features": names, "teams": teams}
     ((duty, workers),) = await (await conn.execute(REGISTER, row)).fetchall()
     return Duty(duty), workers
 

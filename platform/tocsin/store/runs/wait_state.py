@@ -26,6 +26,7 @@ from tocsin.store.runs.waiting import WaitingRun
 from tocsin.store.shards import Shard
 
 GRACE = timedelta(seconds=10)  # normal delay until a node publishes a due run
+DELIVERY = timedelta(seconds=1)  # longest time until a worker with a free slot takes a stored message
 # Calls a function with a connection to a shard. Raises ShardUnavailableError.
 RunIn = Callable[[Shard, Callable[[psycopg.Connection[Any]], Any]], Any]
 
@@ -78,7 +79,11 @@ class WaitState:
         workers = self.workers(run.tier, run.pool, run.kind)
         if not workers.serving:
             return WaitCode.NO_WORKER
-        if run.awaited_target is not None or workers.running >= workers.slots:
+        # Without a broker, every message begins in the line for any slot.
+        is_new = (
+            not self._settings.has_broker and run.awaited_target == "" and run.read_at - run.since < DELIVERY
+        )
+        if (run.awaited_target is not None and not is_new) or workers.running >= workers.slots:
             return WaitCode.WORKERS_FULL
         return WaitCode.QUEUED
 

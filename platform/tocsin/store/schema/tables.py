@@ -890,7 +890,7 @@ overflow = Table(
     Column("taken_until", Instant),  # a worker is about to claim the run
     PrimaryKeyConstraint("job_id", "scheduled_at"),
     Index("overflow_lines", "queue", "task_kind", "target", "added_at", "scheduled_at"),
-    comment="Messages of queued runs that a worker could not admit",
+    comment="Messages of queued runs that no broker carries, or that a worker could not admit",
 )
 
 permits = Table(

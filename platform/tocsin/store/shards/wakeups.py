@@ -24,7 +24,7 @@ LINKS = "links"
 START_CHANNEL = "tocsin_start"
 # The payload lists runs that have ended, `<run>/<ID>` for answers and `<run>#stream` for items, separated by spaces.
 END_CHANNEL = "tocsin_end"
-# The payload is a queue whose messages a worker has added to the table `overflow`.
+# The payload is a queue with new messages in the table `overflow`. A node adds their kind and time (`overflow.SEND`).
 OVERFLOW_CHANNEL = "tocsin_overflow"
 _WORDS = 40  # of at most 180 bytes; a payload has less than 8,000
 _ANNOUNCE = "SELECT pg_notify(channel, payload) FROM unnest(%s::text[], %s::text[]) AS n (channel, payload)"

@@ -28,7 +28,15 @@ from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.transitions import creation, queueing
 from tocsin.store.triggers import sql
 from tocsin.store.triggers.overlap_firing import fire_with_overlap_policy
-from tocsin.store.triggers.partitions import ALL_TIME, Owned, QueuedRun, fenced, queued_run
+from tocsin.store.triggers.partitions import (
+    ALL_TIME,
+    Owned,
+    QueuedRun,
+    StoreMessages,
+    fenced,
+    queued_run,
+    store_none,
+)
 from tocsin.store.triggers.plans import ExpectedKeys, Key, PlanCache
 
 MAX_PLANS_AHEAD = 4000  # in one look, during which nothing is fired; further ones are made with their batches
@@ -128,6 +136,7 @@ def fire(
     teams: Sequence[str] = (),
     since: datetime = ALL_TIME,
     budget: int = 0,
+    store: StoreMessages = store_none,
 ) -> FiringResult:
     """Fire due triggers in one transaction, at most `limit` of each kind per partition.
 
@@ -173,6 +182,7 @@ def fire(
             result.excluded += overlap.excluded
         if result.awaiting_permit:
             conn.execute(NOTIFY)
+        store(conn, result.runs)
     return result
 
 

@@ -10,7 +10,7 @@ one. So it is new even if the database has lost the last epochs: restored from a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -50,6 +50,7 @@ class QueuedRun(Struct, frozen=True, kw_only=True):
         False  # it was not meant to start at its scheduled time, so its lag is not measured
     )
     quiet: bool = False  # uses the second queue of its tier; see `beatshard/publishing/publisher.py`
+    is_stored: bool = False  # its message is in the database
 
     @property
     def run_id(self) -> str:
@@ -58,6 +59,14 @@ class QueuedRun(Struct, frozen=True, kw_only=True):
     @property
     def key(self) -> RunKey:
         return RunKey(self.job_id, self.scheduled_us)
+
+
+# Called in the transaction that has queued these runs. It may store their messages, and then marks them in the list.
+StoreMessages = Callable[[Connection, list[QueuedRun]], None]
+
+
+def store_none(conn: Connection, runs: list[QueuedRun]) -> None:
+    """Leave all messages to the broker."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,34 +122,39 @@ WHERE p.partition_id = o.partition_id AND p.epoch = o.epoch
 RETURNING p.partition_id
 """
 
+_WATERMARK = "CASE WHEN %s THEN '-infinity' ELSE p.watermark END"
 # Index: runs_queued. Cost: only the runs queued beyond the watermark.
 UNPUBLISHED = f"""
 SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.fired_at, {MESSAGE_COLUMNS}
 FROM partitions p
-JOIN live_runs r ON r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
+JOIN live_runs r ON r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > {_WATERMARK}
 JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
 WHERE p.partition_id = %s AND (r.fired_at, r.job_id, r.scheduled_at) > (%s, %s, %s)
 ORDER BY r.fired_at, r.job_id, r.scheduled_at LIMIT %s
 """
 # Index: runs_queued, one probe a partition and recent day.
-BEHIND = """
+BEHIND = f"""
 SELECT p.partition_id FROM partitions p
 WHERE p.partition_id = ANY(%s) AND EXISTS (
     SELECT FROM live_runs r
-    WHERE r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > p.watermark
+    WHERE r.partition_id = p.partition_id AND r.status = 'queued' AND r.fired_at > {_WATERMARK}
 )
 ORDER BY p.partition_id
 """
 _START = (from_micros(0), UUID(int=0), from_micros(0))
 
 
-def acquire(conn: Connection, partitions: Sequence[int], node_id: str) -> list[AcquiredPartition]:
+def acquire(
+    conn: Connection, partitions: Sequence[int], node_id: str, brokers: Mapping[str, Any] | None = None
+) -> list[AcquiredPartition]:
     """Acquire these partitions for the node by raising their epochs; previous owners can no longer write.
 
-    Partitions that are not in this shard, or are moving to another one, are left out.
+    Partitions that are not in this shard, or are moving to another one, are left out. `brokers` is added to the
+    node's report.
     """
+    report = {**node_report(node_id), **(brokers or {})}
     with transaction(conn):
-        rows = conn.execute(TAKE, (list(partitions), node_id, Jsonb(node_report(node_id)))).fetchall()
+        rows = conn.execute(TAKE, (list(partitions), node_id, Jsonb(report))).fetchall()
     return [AcquiredPartition(partition=p, epoch=e, watermark=w) for p, e, w in rows]
 
 
@@ -194,11 +208,16 @@ class Page:
 
 
 def unpublished(
-    conn: Connection, partition: int, after: tuple[datetime, UUID, datetime] | None = None, limit: int = 1000
+    conn: Connection,
+    partition: int,
+    after: tuple[datetime, UUID, datetime] | None = None,
+    limit: int = 1000,
+    *,
+    with_confirmed: bool = False,
 ) -> Page:
     """Return queued runs of the partition beyond its watermark, for the node that has just acquired it."""
     with session_settings(conn):
-        rows = named_rows(conn, UNPUBLISHED, (partition, *(after or _START), limit))
+        rows = named_rows(conn, UNPUBLISHED, (with_confirmed, partition, *(after or _START), limit))
     if not rows:
         return Page(runs=[], fired_at=None, after=None)
     last = rows[-1]
@@ -206,10 +225,10 @@ def unpublished(
     return Page(runs=[queued_run(row) for row in rows], fired_at=last.fired_at, after=cursor)
 
 
-def behind(conn: Connection, partitions: Sequence[int]) -> list[int]:
-    """Return the partitions that have queued runs beyond their watermark."""
+def behind(conn: Connection, partitions: Sequence[int], *, with_confirmed: bool = False) -> list[int]:
+    """Return the partitions that have queued runs beyond their watermark, or any with `with_confirmed`."""
     with session_settings(conn):
-        return [partition for (partition,) in conn.execute(BEHIND, (list(partitions),))]
+        return [partition for (partition,) in conn.execute(BEHIND, (list(partitions), with_confirmed))]
 
 
 def queued_run(row: Any, job: Any = None) -> QueuedRun:

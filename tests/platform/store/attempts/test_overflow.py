@@ -9,10 +9,12 @@ import pytest
 
 from tests.guards.job_fields import REQUIRED
 from tests.platform.store.calls import as_worker
+from tests.support.patience import PATIENCE
 from tocsin.ids import RunKey
 from tocsin.model.tasks.task_kinds import JOB_KINDS, admission_target
 from tocsin.store.attempts import forwarding, overflow, reaping
 from tocsin.store.attempts.overflow import Line, Message
+from tocsin.store.shards.wakeups import OVERFLOW_CHANNEL
 
 SLOW, ANY = Line("tocsin.default", "http", "slow.example"), Line("tocsin.default", "http")
 
@@ -22,34 +24,65 @@ def call(database_url):
     return lambda function, *args: as_worker(database_url, function, *args)
 
 
+@pytest.fixture
+def take(call):
+    return lambda counts, since={}: [row.message for row in call(overflow.take, counts, since)]
+
+
 def messages(line, count):
     return [Message(line, RunKey(uuid4(), number), 1, "slow.example") for number in range(count)]
 
 
-def test_lines_are_listed_by_queue_and_taken_from_their_front(call):
+def test_lines_are_listed_by_queue_and_taken_from_their_front(call, take):
     first, second, other = messages(SLOW, 3), messages(SLOW, 2), messages(ANY, 1)
     for batch in (first, second, other, messages(SLOW._replace(queue="tocsin.batch"), 1), first[:1] * 2):
         call(overflow.add, batch)
-    assert call(overflow.lines, ["tocsin.default", "tocsin.critical"]) == [ANY, SLOW]
-    assert set(call(overflow.take, {SLOW: 4, ANY: 4})) == {*first, second[0], *other}
+    assert list(call(overflow.lines, ["tocsin.default", "tocsin.critical"])) == [ANY, SLOW]
+    assert set(take({SLOW: 4, ANY: 4})) == {*first, second[0], *other}
 
 
-def test_message_of_a_dead_worker_appears_again(call, table, monkeypatch):
+def test_message_of_a_dead_worker_appears_again(call, take, table, monkeypatch):
     monkeypatch.setattr(overflow, "TAKE", overflow.TAKE.replace(f"{overflow.TAKEN_SECONDS} s", "1 hour"))
     call(overflow.add, both := messages(SLOW, 2))
-    assert (set(call(overflow.take, {SLOW: 5})), call(overflow.take, {SLOW: 5})) == (set(both), [])
-    call(overflow.delete, [both[0].key])
+    taken = call(overflow.take, {SLOW: 5}, {})
+    assert ([row.message for row in taken], take({SLOW: 5})) == (both, [])
+    call(overflow.delete, taken[:1])
     table.conn.execute("UPDATE overflow SET taken_until = now()")
-    assert call(overflow.take, {SLOW: 5}) == both[1:]
+    assert take({SLOW: 5}) == both[1:]
 
 
-def test_later_attempt_outlasts_the_deletion_and_the_copies_of_an_earlier_one(call):
+def test_later_attempt_outlasts_the_deletion_and_the_copies_of_an_earlier_one(call, take):
     call(overflow.add, first := messages(SLOW, 1))
-    call(overflow.take, {SLOW: 1})
+    taken = call(overflow.take, {SLOW: 1}, {})
     call(overflow.add, second := [first[0]._replace(attempt=2)])
-    call(overflow.delete, [first[0].key])
+    call(overflow.delete, taken)
     call(overflow.add, first)
-    assert call(overflow.take, {SLOW: 5}) == second
+    assert take({SLOW: 5}) == second
+
+
+def test_late_deletion_leaves_the_next_message_of_the_attempt_that_another_worker_has_taken(call, table):
+    overflow.send(table.conn, sent := messages(ANY, 1))
+    earlier = call(overflow.take, {ANY: 1}, {})
+    overflow.send(table.conn, sent)
+    assert len(call(overflow.take, {ANY: 1}, {})) == 1
+    call(overflow.delete, earlier)
+    assert table.conn.execute("SELECT FROM overflow").rowcount == 1
+
+
+def test_republished_message_keeps_its_place_unless_its_queue_has_changed(call, take, table):
+    call(overflow.add, waiting := messages(SLOW, 2))
+    overflow.send(table.conn, [waiting[0]._replace(line=Line("tocsin.default._quiet", "http"))])
+    overflow.send(table.conn, moved := [waiting[1]._replace(line=Line("tocsin.batch", "http"))])
+    assert take({SLOW: 5, moved[0].line: 5}) == [waiting[0], *moved]
+
+
+def test_notification_of_a_node_has_the_line_and_the_time_from_which_to_take(take, table):
+    overflow.send(table.conn, messages(ANY, 1))
+    table.conn.execute(f"LISTEN {OVERFLOW_CHANNEL}")
+    overflow.send(table.conn, later := messages(ANY, 2))
+    (notification,) = table.conn.notifies(stop_after=1, timeout=PATIENCE)
+    line, since = overflow.read_notification(notification.payload)
+    assert take({line: 5}, {line: since}) == later
 
 
 def test_stored_message_does_not_count_as_lost(call, table):
