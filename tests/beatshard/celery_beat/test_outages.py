@@ -42,10 +42,12 @@ class Team:
         """Take messages until this many more have come."""
         deadline = time.monotonic() + PATIENCE
         with Connection(self._url, **self._arguments) as connection:
-            queue = connection.SimpleQueue("team", no_ack=True)
+            # With acknowledgements, so that prefetched messages return to the queue for the next call.
+            queue = connection.SimpleQueue("team")
             for _ in range(count):
-                headers = queue.get(timeout=deadline - time.monotonic()).headers
-                key = parse_run_id(headers["id"])
+                message = queue.get(timeout=deadline - time.monotonic())
+                message.ack()
+                key = parse_run_id(message.headers["id"])
                 assert key is not None
                 self.received[key.scheduled_us // 1_000_000] += 1
 
