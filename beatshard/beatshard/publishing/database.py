@@ -39,18 +39,18 @@ class DatabaseQueues:
         """Write the messages of these queues, and mark their runs in the list."""
         if not (self.has_all or self.names):
             return
-        stored, others = [], []
+        stored, for_broker = [], []
         for run in runs:
             if self.has_all or queue_name(run.tier, run.pool, kind=run.task_kind) in self.names:
                 stored.append(replace(run, is_stored=True))
             else:
-                others.append(run)
+                for_broker.append(run)
         if stored:
             self._lanes.assign(stored)
             overflow.send(conn, [_message(run) for run in stored])
             if self._has_earlier_workers:
                 overflow.request_search(conn, {queue_of(run) for run in stored})
-            runs[:] = stored + others
+            runs[:] = stored + for_broker
 
 
 def _message(run: QueuedRun) -> Message:

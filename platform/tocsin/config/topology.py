@@ -84,8 +84,8 @@ def address(url: str) -> str:
     if not _tls_parameters(url):
         return url
     parts = urlsplit(url)
-    others = [(name, value) for name, value in parse_qsl(parts.query) if not name.startswith("ssl_")]
-    return parts._replace(query=urlencode(others)).geturl()
+    parameters = [(name, value) for name, value in parse_qsl(parts.query) if not name.startswith("ssl_")]
+    return parts._replace(query=urlencode(parameters)).geturl()
 
 
 def connect_timeout(settings: Settings) -> float:
