@@ -127,7 +127,7 @@ def queue(platform: Platform, tier: str) -> dict[str, Any]:
 
 @pytest.mark.slow
 def test_waiting_runs_are_reported_by_tier(platform: Platform, receiver: Receiver) -> None:
-    """With one slot, one run is in progress, the worker has prefetched another, and the rest are in the broker."""
+    """The messages are in the broker, until a worker with one slot moves four of them to the database."""
     platform.create("slow", f"{receiver.url}/hold", tier="batch")
     platform.node()
     runs = [platform.trigger("name:slow") for _ in range(5)]
@@ -139,12 +139,11 @@ def test_waiting_runs_are_reported_by_tier(platform: Platform, receiver: Receive
         ["tocsin.batch", "tocsin.batch._quiet"],
     )
     assert stats["oldestSec"] > 0
-    platform.worker(TOCSIN_WORKER_SLOTS="1", TOCSIN_MESSAGE_HOLD="600")
+    platform.worker(TOCSIN_WORKER_SLOTS="1")
     receiver.wait_for()
-    platform.wait(
-        lambda: (stats := queue(platform, "batch"))["unacknowledged"] == 1 and stats["workers"] == 1
-    )
-    assert queue(platform, "batch")["messages"] == 3
+    platform.wait(lambda: (stats := queue(platform, "batch"))["messages"] == 0 and stats["workers"] == 1)
+    stats = queue(platform, "batch")
+    assert (stats["waiting"], stats["unacknowledged"]) == (4, 4)
     receiver.release()
     for run_id in runs:
         platform.wait_for_end(run_id)
