@@ -186,12 +186,18 @@ class Lines:
         self._search_at = max(self._search_at, self._earliest_search)
 
     async def _store_messages(self, arrived_before: float) -> None:
-        """Store the lines whose first message is too old, and the messages that wait behind stored ones."""
+        """Store the lines whose first message is too old, and the messages that wait behind stored ones.
+
+        Taken messages whose slots have gone to other runs return immediately: another worker may have room.
+        """
         leaving = [
             (line, held)
             for line, runs in self._lines.items()
-            for held, is_behind in ((runs.taken, False), (runs.received, runs.has_stored))
-            if held and (is_behind or held[0].arrived <= arrived_before)
+            for held, must_leave in (
+                (runs.taken, runs.taken and not self._admission.has_room(line)),
+                (runs.received, runs.has_stored),
+            )
+            if held and (must_leave or held[0].arrived <= arrived_before)
         ]
         if leaving:
             await self._store.add_overflow(

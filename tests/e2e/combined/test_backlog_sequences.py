@@ -31,6 +31,10 @@ FAULTS_OF_RELEASE_0_6 = {
     "stale_time",
     "untrue_oldest_wait",
 }
+SEEDS_OF_REPAIRED_FAULTS = (
+    411_047,  # an edit takes a job away from a shared rate
+    430_032,  # a worker takes a stored message, and gives its slot to another run
+)
 
 
 @pytest.fixture(scope="module", params=["broker", DATABASE])
@@ -59,7 +63,7 @@ def check(cluster: Cluster, seeds: Iterable[int]) -> Counter[str]:
 
 @pytest.mark.slow
 def test_few_sequences_break_no_rule(cluster: Cluster) -> None:
-    counts = check(cluster, (*range(4), 411_047))  # the last one edits a job away from a shared rate
+    counts = check(cluster, (*range(4), *SEEDS_OF_REPAIRED_FAULTS))
     assert all(counts[name] for name in ("call", "slots", "limit", "overlap", "why", "oldest_wait")), counts
 
 
