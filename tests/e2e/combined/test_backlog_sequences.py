@@ -34,6 +34,7 @@ FAULTS_OF_RELEASE_0_6 = {
 SEEDS_OF_REPAIRED_FAULTS = (
     411_047,  # an edit takes a job away from a shared rate
     430_032,  # a worker takes a stored message, and gives its slot to another run
+    600_022,  # without a broker: a retry gets a permit of another key, and counts twice for the team
 )
 
 

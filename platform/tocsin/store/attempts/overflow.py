@@ -56,10 +56,10 @@ WITH sent AS (
     WHERE o.taken_until IS NOT NULL OR (o.attempt, o.task_kind, o.hint, replace(o.queue, '.{QUIET}', ''))
         IS DISTINCT FROM (excluded.attempt, excluded.task_kind, excluded.hint, replace(excluded.queue, '.{QUIET}',
         ''))
-    RETURNING queue, task_kind
+    RETURNING queue, task_kind, added_at
 )
 SELECT pg_notify('{OVERFLOW_CHANNEL}', concat_ws(
-    ' ', queue, task_kind, (extract(epoch FROM statement_timestamp()) * 1000000)::int8))
+    ' ', queue, task_kind, (extract(epoch FROM min(added_at)) * 1000000)::int8))
 FROM sent GROUP BY queue, task_kind
 """
 

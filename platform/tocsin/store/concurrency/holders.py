@@ -25,8 +25,12 @@ class Holders:
         self.retries: set[RunKey] = set()  # that wait for a rate
         self._unbegun: dict[Permit, int] = {}  # ranks of the queued runs
         self._live = Counter(permit.limit_key for permit in held)
+        # After an edit of its job's key, a retry gets a second permit, which replaces the first one.
+        newest = {permit.key: permit for permit in sorted(held, key=lambda permit: permit.granted_at)}
         for permit in held:
-            if (state := states.get(permit.key)) is not None:
+            if newest[permit.key] is not permit:
+                self.ended.append(permit)
+            elif (state := states.get(permit.key)) is not None:
                 self._add(permit, state)
         self._live.subtract(permit.limit_key for permit in self.ended)
         self._unbegun_counts = Counter((permit.limit_key, rank) for permit, rank in self._unbegun.items())

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any, NamedTuple
 
-from tests.e2e.combined.backlogs.conditions import Conditions
+from tests.e2e.combined.backlogs.conditions import MINUTE, Conditions
 from tests.e2e.combined.backlogs.history import STEP, TIERS, History, Run
 from tests.e2e.combined.backlogs.limits import broken_rules
 from tests.e2e.combined.backlogs.targets import Call, seconds_of
@@ -42,6 +42,7 @@ class _Wait:
     causes: set[str] = field(default_factory=set)
     causes_since: float = inf
     in_line_since: float = inf  # for a slot or a permit of the team; a replacement takes this over
+    slots_since: float = inf  # when it first waited for a slot
     queued_since: float = inf  # with nothing to wait for but a worker
     overtakes: int = 0
 
@@ -129,6 +130,8 @@ class Judge:
             wait = _Wait(attempt)
         if causes != wait.causes or wait.causes_since == inf:
             wait.causes, wait.causes_since = causes, history.now
+        if "slots" in causes:
+            wait.slots_since = min(wait.slots_since, history.now)
         is_unlimited = not history.quota and run.job.concurrency.overlap == "allow" and not run.job.limit
         is_queued = is_unlimited and not run.has_begun and causes and causes <= {"slots", "no_worker"}
         wait.queued_since = min(wait.queued_since, history.now) if is_queued else inf
@@ -198,7 +201,9 @@ class Judge:
         is_later = (
             caller.appeared > wait.in_line_since + STEP and caller.job.concurrency.overlap != "cancel_running"
         )
-        if is_later and run.job.host == call.host and not run.has_begun:
+        # Under the team's rate, a run that has not begun for a minute goes to the end of the queue.
+        has_lost_place = "runsPerMinute" in self._history.quota and wait.slots_since <= call.began - MINUTE
+        if is_later and run.job.host == call.host and not run.has_begun and not has_lost_place:
             wait.overtakes += 1
             if wait.overtakes > MAX_OVERTAKES:
                 self._report(
