@@ -42,8 +42,8 @@ RETENTION_DAYS = 2
 WORKFLOW = {"workflow": {"name": "flows.simulated"}}
 # Changes whenever a service has changed something that another one reacts to.
 _STATE = """
-SELECT (SELECT array_agg((job_id, scheduled_at, fire_at)::text) FROM triggers), (SELECT count(*) FROM upstream_waits),
-       (SELECT count(*) FROM gate_queue), (SELECT array_agg((cursor, live, state)::text) FROM backfills),
+SELECT ARRAY(SELECT (job_id, scheduled_at, fire_at)::text FROM triggers ORDER BY 1), (SELECT count(*) FROM upstream_waits),
+       (SELECT count(*) FROM gate_queue), ARRAY(SELECT (cursor, live, state)::text FROM backfills ORDER BY 1),
        EXISTS (SELECT FROM triggers WHERE fire_at <= clock_timestamp())
 """
 _DELIVER = """

@@ -35,6 +35,8 @@ SEEDS_OF_REPAIRED_FAULTS = (
     411_047,  # an edit takes a job away from a shared rate
     430_032,  # a worker takes a stored message, and gives its slot to another run
     600_022,  # without a broker: a retry gets a permit of another key, and counts twice for the team
+    700_002,  # a queued run keeps the permit of a key that its job no longer has
+    800_010,  # without a broker: times pile up behind a manual run that waits for a permit
 )
 
 

@@ -36,7 +36,7 @@ class Holders:
         self._unbegun_counts = Counter((permit.limit_key, rank) for permit, rank in self._unbegun.items())
 
     def _add(self, permit: Permit, state: HolderState) -> None:
-        if state.has_ended:
+        if state.has_ended or state.job_limit_key not in (None, permit.limit_key):
             self.ended.append(permit)
         elif state.ticket is None:
             if state.unbegun_rank is not None:

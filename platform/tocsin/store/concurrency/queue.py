@@ -54,6 +54,7 @@ class HolderState(NamedTuple):
     ticket: int | None  # if it is in the queue
     has_begun: bool
     unbegun_rank: int | None  # of its tier, if it is queued for its first attempt
+    job_limit_key: str | None = None  # of such a run's job; an edit may have changed it
 
 
 class Starts(NamedTuple):

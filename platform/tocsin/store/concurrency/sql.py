@@ -67,14 +67,17 @@ _IS_STOPPING = f"""EXISTS (
     WHERE w.partition_id = k.partition_id AND w.job_id = k.job_id AND w.scheduled_at = k.scheduled_at
       AND (w.job_id, w.scheduled_at) IN ((p.job_id, p.scheduled_at), (p.repair_job, p.repair_at))
       AND NOT EXISTS (SELECT FROM {live_run_of("a")} parent) OFFSET 0)"""
-# Index: runs_pkey, gate_queue_pkey. Returns the `HolderState` of runs with a permit.
+# Index: runs_pkey, gate_queue_pkey, jobs_pkey. Returns the `HolderState` of runs with a permit.
 STATES = f"""
 SELECT k.job_id, k.scheduled_at,
        CASE WHEN r.status IS NULL THEN NOT {_IS_STOPPING}
             ELSE (r.reason = 'job_paused' OR r.status = 'scheduled' AND r.suspension = 'pause'
                   OR r.status = 'waiting' AND r.reason IS NULL) IS TRUE END,
        {TICKET}, {accounts.HAS_BEGUN},
-       CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN {rank_of("r.tier")} END
+       CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN {rank_of("r.tier")} END,
+       CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} AND r.own IS NULL THEN (
+           SELECT j.namespace || '/' || coalesce(j.gate, '') FROM jobs j
+           WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id) END
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN {live_run_of("k")} r ON true
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at

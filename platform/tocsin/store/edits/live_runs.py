@@ -83,6 +83,11 @@ class Edit:
         return old != new
 
     @property
+    def changes_limit(self) -> bool:
+        """Whether the permits of its runs belong to a limit that the job no longer has."""
+        return self.old.limit_key != self.new.limit_key
+
+    @property
     def may_hold_runs_back(self) -> bool:
         """Whether a run that was admitted by the old `concurrency` might have to wait under the new one."""
         old, new = self.old.concurrency, self.new.concurrency
@@ -96,7 +101,9 @@ class Edit:
     def may_release_runs(self) -> bool:
         """Whether runs that wait under the overlap policy may have room now."""
         has_higher_max = self.new.concurrency.max > self.old.concurrency.max
-        return has_higher_max or self.may_hold_runs_back or self.old.tier != self.new.tier
+        return (
+            has_higher_max or self.may_hold_runs_back or self.changes_limit or self.old.tier != self.new.tier
+        )
 
     @property
     def adds_rate_to_queue(self) -> bool:
@@ -127,7 +134,7 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
         (KEEP_TASKS, [edit for edit in edits if edit.replaces_begun_task]),
         (ADMIT_AGAIN, [edit for edit in edits if edit.changes_admission]),
         # Afterwards, so that a new overlap policy drops no run that was accepted.
-        (UNQUEUE, [edit for edit in edits if edit.may_hold_runs_back]),
+        (UNQUEUE, [edit for edit in edits if edit.may_hold_runs_back or edit.changes_limit]),
         # A worker that is claiming a run has read the old task, so that run is sent again too.
         (RECALL, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
         (RANK_AGAIN, [edit for edit in edits if edit.old.tier != edit.new.tier]),

@@ -47,7 +47,7 @@ CROSS JOIN LATERAL (
     FROM runs r
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
       AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
-      AND r.origin = 'schedule' AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
+      AND r.origin IN ('schedule', 'manual') AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
     ORDER BY r.scheduled_at DESC LIMIT k.max_running
 ) r
 """
@@ -62,7 +62,7 @@ class Backlog(NamedTuple):
 
 
 class PreviousRun(NamedTuple):
-    """Scheduled run that has begun."""
+    """Scheduled or manual run that has begun."""
 
     scheduled_at: datetime
     started_at: datetime

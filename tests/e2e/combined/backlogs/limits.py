@@ -10,6 +10,7 @@ from tests.e2e.combined.backlogs.history import CATCH_UP_WINDOW, STEP, History, 
 from tests.e2e.combined.backlogs.targets import Call
 
 WINDOW = MINUTE - 1  # a call can wait a second for its connection after its attempt has begun
+PAUSE_IN_BACKLOG = 10 + STEP  # seconds between two runs of a job that catches up
 
 
 def broken_rules(history: History, call: Call) -> Iterator[str]:
@@ -77,14 +78,29 @@ def _is_stale(history: History, run: Run) -> bool:
 
     def is_regular(other: Run) -> bool:
         is_unchanged = other.job.concurrency.overlap == "skip" and other.has_kept("concurrency", "paused")
-        return other.job.name == job.name and other.origin == "schedule" and is_unchanged
+        return other.job.name == job.name and other.origin != "backfill" and is_unchanged
 
-    if job.catch_up == "all" or not is_regular(run):
+    if job.catch_up == "all" or run.origin != "schedule" or not is_regular(run):
         return False
     for earlier in filter(is_regular, history.runs.values()):
         for first in earlier.calls[:1]:
             is_late = first.attempt == 1 and first.began > earlier.scheduled_at + CATCH_UP_WINDOW + STEP
             dropped_until = first.began - (job.every if job.catch_up == "latest" else 0)
-            if is_late and earlier.scheduled_at < run.scheduled_at < dropped_until - STEP:
+            if (
+                is_late
+                and not _follows_own_job(history, first)
+                and earlier.scheduled_at < run.scheduled_at < dropped_until - STEP
+            ):
                 return True
     return False
+
+
+def _follows_own_job(history: History, call: Call) -> bool:
+    """Return whether a call has waited for the end of its job's previous call, and hardly for a worker or permit."""
+    return any(
+        other.job == call.job
+        and other.ended is not None
+        and 0 <= call.began - other.ended <= PAUSE_IN_BACKLOG
+        for other in history.targets.calls
+        if other is not call
+    )
