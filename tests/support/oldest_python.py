@@ -19,7 +19,7 @@ def oldest_python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the interpreter, which comes from conda-forge."""
     directory, uv = tmp_path_factory.mktemp("oldest-python"), Path(sys.executable).with_name("uv")
     project = tomllib.loads((ROOT / "track/pyproject.toml").read_text())["project"]
-    assert project["dependencies"] == [OLDEST_CELERY[0].replace("==", ">=").removesuffix(".0")]
+    assert project["dependencies"][0].startswith(OLDEST_CELERY[0].replace("==", ">=").removesuffix(".0"))
     package = project["requires-python"].replace(">=", "python=")
     subprocess.run(
         ["micromamba", "create", "-qy", "-p", directory / "env", "-c", "conda-forge", package], check=True

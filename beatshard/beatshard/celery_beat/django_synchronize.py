@@ -15,7 +15,7 @@ interval, whose runs the sender would cancel.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -36,7 +36,14 @@ from beatshard.celery_beat.django_jobs import (
 )
 from beatshard.celery_beat.django_rows import Row
 from beatshard.celery_beat.django_state import JobState
-from beatshard.celery_beat.synchronize import UNSTORED, SyncResult, existing_jobs, remove, unstored_reason
+from beatshard.celery_beat.synchronize import (
+    UNSTORED,
+    SyncResult,
+    create_in_batches,
+    existing_jobs,
+    remove,
+    unstored_reason,
+)
 from beatshard.metrics import ROWS_REFUSED
 from tocsin.clock import monotonic
 from tocsin.config.shard_map import ShardMap
@@ -53,6 +60,7 @@ log = logging.getLogger(__name__)
 DISABLED = "disabled in the Django admin"
 INVALID = "not valid in the Django admin: "
 ROW_ERRORS = (RowError, *UNSTORED, ValueError, TypeError, OverflowError, RecursionError, ValidationError)
+_LOCK_CHECK_JOBS = 500
 _LOCK = "(hashtext('tocsin django beat'), hashtext(:app))"
 
 
@@ -106,8 +114,9 @@ class Copier:
             rows = django_rows.read(states.keys())
             self.reading = monotonic() - started
             self._write_back(rows, states)
-            result = SyncResult()
-            for pk in sorted(rows.keys() | states.keys()):
+            created = self._create_all([row for pk, row in rows.items() if pk not in states], now)
+            result = SyncResult(created=len(created))
+            for pk in sorted((rows.keys() | states.keys()) - created):
                 row, state = rows.get(pk), states.get(pk)
                 try:
                     self._copy(pk, row, state, now, result)
@@ -140,6 +149,24 @@ class Copier:
         # Checked again in the next pass, as a row may have been changed.
         written = {row.pk for row, _, _ in new}
         self._counted = {pk: state.next_at for pk, state in states.items() if pk not in written}
+
+    def _create_all(self, rows: Sequence[Row], now: Callable[[], datetime]) -> set[int]:
+        """Create the jobs of new rows in batches, and return the keys of those rows; `_copy` handles the others."""
+        since, documents, keys = now(), [], {}
+        for row in rows:
+            is_ordinary = (
+                row.enabled and row.pk not in self._refused and job_of_entry(row.name) not in self._earlier
+            )
+            with suppress(*ROW_ERRORS):
+                if is_ordinary and not self._has_ended(row, None, lambda: since):
+                    documents.append(job_of_row(row, self.project, since))
+                    keys[documents[-1].name] = row.pk
+        created = set[int]()
+        for name in create_in_batches(self.shards, self.namespace, documents, since):
+            if len(created) % _LOCK_CHECK_JOBS == 0:
+                now()
+            created.add(keys[name])
+        return created
 
     def _copy(
         self,

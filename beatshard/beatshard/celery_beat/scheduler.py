@@ -229,7 +229,7 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
             ]
         # Nothing is removed before `beat_init`: an interval that its handlers add again keeps its times.
         result = synchronize(
-            self._settings.shards, self._settings.namespace, name, documents, removes=is_running
+            self._settings.shards, self._settings.namespace, name, documents, removes=is_running, since=now
         )
         self._complete_takeover()
         refused += result.refused

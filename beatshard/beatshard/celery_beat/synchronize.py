@@ -1,15 +1,17 @@
 """Synchronize an app's jobs with its `beat_schedule`: create, change and remove only what differs.
 
-Protocol: the jobs of an app carry the labels `source=beat` and `app=<name>`; other jobs are never changed. Each job
-is one transaction, and every step may be repeated, so that several beats can start at the same time. A paused job
-stays paused. An interval that has not changed keeps its anchor, so a restart does not move its times.
+Protocol: the jobs of an app carry the labels `source=beat` and `app=<name>`; other jobs are never changed. Jobs are
+created in batches, each change is one transaction, and every step may be repeated, so that several beats can start at
+the same time. A paused job stays paused. An interval that has not changed keeps its anchor, so a restart does not
+move its times.
 
 Of two versions of an app, the live one that started last decides: see `roster`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -19,7 +21,7 @@ from sqlalchemy import Connection, text
 from sqlalchemy.exc import DataError
 
 from beatshard.celery_beat.entries import SOURCE
-from tocsin.config.shard_map import ShardMap
+from tocsin.config.shard_map import Shard, ShardMap
 from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
 from tocsin.model.job import JobDocument
@@ -29,8 +31,9 @@ from tocsin.store import jobs
 from tocsin.store.edits import job_edits
 from tocsin.store.jobs import Job, JobRef, listing
 from tocsin.store.shards import transactions
+from tocsin.store.shards.partition_locations import PartitionMovedError
 
-_PAGE = 500
+_PAGE = 500  # jobs in one statement
 # Index: jobs_deleted_name.
 _DELETED = text("""
 SELECT paused, definition -> 'schedule' AS schedule FROM jobs
@@ -52,22 +55,32 @@ class SyncResult:
 
 
 def synchronize(
-    shards: ShardMap, namespace: str, app: str, documents: Iterable[JobDocument], *, removes: bool = True
+    shards: ShardMap,
+    namespace: str,
+    app: str,
+    documents: Iterable[JobDocument],
+    *,
+    removes: bool = True,
+    since: datetime | None = None,
 ) -> SyncResult:
     """Make the app's jobs equal to these documents; its other jobs stay unless `removes` is set.
 
-    Raises ConflictError `name_taken`, before anything is written, when jobs of another origin have the names;
-    ShardUnavailableError.
+    The schedules of new jobs count from `since`. Raises ConflictError `name_taken`, before anything is written, when
+    jobs of another origin have the names; ShardUnavailableError.
     """
     documents_by_name = {document.name: document for document in documents}
     present = existing_jobs(shards, namespace)
     before = {job.name: job for job in present if _owner(job.document) == app}
-    _refuse_taken(shards, namespace, app, documents_by_name.keys() - before.keys())
+    new = [document for name, document in documents_by_name.items() if name not in before]
+    _refuse_taken(_read(shards, namespace, new), app)
     _refuse_former(present, app)
+    created = set(create_in_batches(shards, namespace, new, since))
+    concurrent_jobs = _read(shards, namespace, [document for document in new if document.name not in created])
+    before |= {job.name: job for job in concurrent_jobs if _owner(job.document) == app}
     result = SyncResult()
     for name, document in list(documents_by_name.items()):
         try:
-            if name not in before and _create(shards, namespace, document):
+            if name in created or (name not in before and _create(shards, namespace, [document], since)):
                 result.created += 1
             elif _change(shards, namespace, app, document, before.get(name)):
                 result.changed += 1
@@ -82,6 +95,25 @@ def synchronize(
     return result
 
 
+def create_in_batches(
+    shards: ShardMap, namespace: str, documents: Sequence[JobDocument], since: datetime | None
+) -> Iterator[str]:
+    """Create jobs and yield their names. The caller handles each of the other documents alone.
+
+    A batch is left out if one of its names is taken, usually by another beat that has created the whole batch.
+    """
+    batches = deque(_batches(shards, namespace, documents))
+    while batches:
+        batch = batches.popleft()
+        try:
+            is_created = _create(shards, namespace, batch, since)
+        except (*UNSTORED, PartitionMovedError):
+            middle = len(batch) // 2
+            batches += [batch[:middle], batch[middle:]] if middle else []
+        else:
+            yield from (document.name for document in batch if is_created)
+
+
 def put(shards: ShardMap, namespace: str, app: str, document: JobDocument) -> Job:
     """Create or change one job of the app, and return it. Raises ConflictError `name_taken`."""
     ref = _ref(namespace, document.name)
@@ -90,7 +122,7 @@ def put(shards: ShardMap, namespace: str, app: str, document: JobDocument) -> Jo
         if not _change(shards, namespace, app, document, job):
             return job
     except NotFoundError:
-        _create(shards, namespace, document)
+        _create(shards, namespace, [document])
     return transactions.at(shards, ref.partition, _reading(ref))
 
 
@@ -126,16 +158,34 @@ def existing_jobs(shards: ShardMap, namespace: str, app: str | None = None) -> l
     return jobs_found
 
 
-def _refuse_taken(shards: ShardMap, namespace: str, app: str, names: Iterable[str]) -> None:
+def _batches(
+    shards: ShardMap, namespace: str, documents: Sequence[JobDocument]
+) -> Iterator[list[JobDocument]]:
+    """Yield the documents in batches that belong to one shard."""
+    by_shard: dict[Shard, list[JobDocument]] = defaultdict(list)
+    for document in documents:
+        by_shard[shards.shard_of(partition_of_name(namespace, document.name))].append(document)
+    for of_shard in by_shard.values():
+        for first in range(0, len(of_shard), _PAGE):
+            yield of_shard[first : first + _PAGE]
+
+
+def _read(shards: ShardMap, namespace: str, documents: Sequence[JobDocument]) -> Iterator[Job]:
+    """Yield the jobs that have the names of these documents."""
+    for batch in _batches(shards, namespace, documents):
+        names = [document.name for document in batch]
+        yield from transactions.at(
+            shards,
+            partition_of_name(namespace, names[0]),
+            lambda conn, _, names=names: listing.by_names(conn, namespace, names),  # type: ignore[misc]
+        )
+
+
+def _refuse_taken(namesakes: Iterable[Job], app: str) -> None:
     names_by_job: dict[str, list[str]] = {}
-    for name in sorted(names):
-        ref = _ref(namespace, name)
-        try:
-            job = transactions.at(shards, ref.partition, _reading(ref))
-        except NotFoundError:
-            continue
+    for job in sorted(namesakes, key=lambda job: job.name):
         if (owner := _owner(job.document)) != app:  # otherwise another beat of this app has just created it
-            names_by_job.setdefault(owner, []).append(name)
+            names_by_job.setdefault(owner, []).append(job.name)
     if names_by_job:
         raise ConflictError(
             "\n".join(map(_conflict_message, names_by_job, names_by_job.values())), code="name_taken"
@@ -177,12 +227,14 @@ def _ref(namespace: str, name: str) -> JobRef:
     return JobRef(partition=partition_of_name(namespace, name), namespace=namespace, name=name)
 
 
-def _create(shards: ShardMap, namespace: str, document: JobDocument) -> bool:
-    def work(conn: Connection, _: object) -> Job:
-        return jobs.create(conn, document, namespace)
+def _create(
+    shards: ShardMap, namespace: str, documents: Sequence[JobDocument], since: datetime | None = None
+) -> bool:
+    def work(conn: Connection, _: object) -> list[Job]:
+        return jobs.create_all(conn, documents, namespace, since=since)
 
     try:
-        transactions.at(shards, partition_of_name(namespace, document.name), work)
+        transactions.at(shards, partition_of_name(namespace, documents[0].name), work)
     except ConflictError:
         return False  # another beat was first, or the name is taken
     return True

@@ -23,7 +23,8 @@ from kombu.utils.encoding import ensure_bytes
 from beatshard.delayed.broker import BATCH_BYTES, BATCH_SIZE, NO_QUEUE, Broker, Refusal
 from beatshard.delayed.envelope import TaskMessage
 from tocsin.clock import monotonic
-from tocsin.config.queues import DELAYED, DELAYED_ARGUMENTS, NOWHERE, REVOKED
+from tocsin.config import topology
+from tocsin.config.queues import DELAYED, DELAYED_ARGUMENTS, REVOKED
 
 CONFIRM_TIMEOUT = 10.0  # seconds
 _DELIVERY_GAP = 0.005  # seconds without a delivery that end a batch
@@ -79,6 +80,7 @@ class RabbitBroker(Broker):
         for queue in (DELAYED, REVOKED):
             self._reader.queue_declare(queue, durable=True, auto_delete=False, arguments=DELAYED_ARGUMENTS)
         self._writer = ConfirmedChannel(connection)
+        self._probe_channel = topology.probe_channel(connection)
         self._deliveries: deque[Any] | None = None
         self._last_read = 0  # delivery tag
         self._accepted_kinds: set[tuple[object, ...]] = set()
@@ -130,7 +132,9 @@ class RabbitBroker(Broker):
             raise OperationalError(f"queue {queue} refuses messages")
 
     def check_writable(self) -> None:
-        self.park(NOWHERE, [b""])
+        if self._is_blocked:
+            topology.raise_blocked()
+        topology.check_no_alarm(self._probe_channel)
 
     def publish(self, messages: Mapping[int, TaskMessage]) -> Iterator[tuple[int, Refusal | None]]:
         if len(self._accepted_kinds) > _MAX_KINDS:
@@ -200,7 +204,7 @@ class RabbitBroker(Broker):
         deadline = monotonic() + CONFIRM_TIMEOUT
         while self._writer.unconfirmed:
             if self._is_blocked and not while_blocked:
-                raise OperationalError("the broker has a memory or disk alarm and takes no messages")
+                topology.raise_blocked()
             if self._is_blocked:
                 deadline = monotonic() + CONFIRM_TIMEOUT
             elif monotonic() > deadline:

@@ -128,6 +128,10 @@ def patch_to(existing: Mapping[str, Any], document: Mapping[str, Any]) -> dict[s
         )
     if "max" in patch.get("concurrency", ()):  # alone, it would mean `queue`
         patch["concurrency"]["overlap"] = document["concurrency"]["overlap"]
+    if "celery" in document["task"] and "maxAttempts" in patch.get(
+        "retryPolicy", ()
+    ):  # see `celery_attempts`
+        patch["retryPolicy"]["retryOn"] = document["retryPolicy"]["retryOn"]
     workflow = document["task"].get("workflow")
     if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
         patch["task"] = {"workflow": {}} | patch.get("task", {})

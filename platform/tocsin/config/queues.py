@@ -44,7 +44,6 @@ RELEASE_QUEUE_MS = 7 * 86_400_000
 DELAYED, REVOKED = "tocsin.delayed", "tocsin.delayed.revoked"
 DELAYED_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
 
-NOWHERE = "tocsin.nowhere"  # no queue has this name: the broker confirms a message to it and drops it
 
 MAX_SPREAD = 64
 QUIET = "_quiet"  # not a valid pool name

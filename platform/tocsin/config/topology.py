@@ -27,6 +27,7 @@ from amqp import Message
 from amqp.exceptions import AccessRefused, ChannelError, NotFound, PreconditionFailed
 from kombu.connection import Connection
 from kombu.entity import Exchange, Queue, binding
+from kombu.exceptions import OperationalError
 from kombu.utils.url import parse_url
 
 from tocsin.config.queues import DEAD, QUEUES, dead_arguments, is_amqp, queue_arguments
@@ -68,6 +69,10 @@ class _TlsOptions(dict[str, Any]):
 
     def __getitem__(self, name: str) -> Any:
         return None if name == "server_hostname" else super().__getitem__(name)
+
+
+class BlockedBrokerError(OperationalError):
+    """Error: the broker has an alarm."""
 
 
 def connection_arguments(settings: Settings, url: str) -> dict[str, Any]:
@@ -181,6 +186,32 @@ def check_redis_primary(channel: Any) -> None:
     needs no right that kombu does not need.
     """
     channel.client.srem(channel.keyprefix_queue % "tocsin", "")
+
+
+def probe_channel(connection: Any) -> Any:
+    """Return a new channel of py-amqp for `check_no_alarm`."""
+    channel = connection.channel()
+    channel.tx_select()
+    return channel
+
+
+def check_no_alarm(channel: Any) -> None:
+    """Raise BlockedBrokerError if RabbitMQ takes no messages.
+
+    RabbitMQ blocks only a connection that publishes. The message is rolled back, so it does not count as unroutable.
+    """
+    connection = channel.connection
+    on_blocked, connection.on_blocked = connection.on_blocked, raise_blocked
+    try:
+        channel._basic_publish(Message(b""))
+        channel.tx_rollback()
+    finally:
+        connection.on_blocked = on_blocked
+
+
+def raise_blocked(_reason: object = None) -> None:
+    """Raise the error for a connection that RabbitMQ has blocked."""
+    raise BlockedBrokerError("the broker has a memory or disk alarm and takes no messages")
 
 
 def transport_options(broker_url: str, connect_seconds: float = CONNECT) -> dict[str, Any]:

@@ -3,6 +3,10 @@
 Such an attempt has two limits. Its *deadline* is for a slow task: a heartbeat after the deadline fails the run,
 without a retry, since the task still runs. Its *lease* is for a dead task: when the lease expires, a tocsin worker
 looks for evidence of a loss (`celery_tasks/inquiry`).
+
+A broker delivers an unacknowledged message again when a worker dies, but also when it only loses its connection. The
+second copy is discarded while the first one sends heartbeats. If the first one has no lease, it gets one then: tocsin
+has used up the broker's copy, and owes the task another one when the heartbeats end.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from uuid import UUID
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 INQUIRY_SECONDS = 30  # maximum time of an inquiry, whatever the attempt's timeout
 # `starting` asks for permission. `queued`: the worker has returned the task to the broker, as for a retry.
@@ -32,11 +37,13 @@ class Verdict(StrEnum):
 class Delivery(Struct, frozen=True, kw_only=True, omit_defaults=True, rename="camel"):
     """Content of the column `delivery`."""
 
-    token: UUID | None = None  # of the message that the following four fields describe
+    token: UUID | None = None  # of the message that the following six fields describe
     state: State | None = None
     holder: str = ""
     sequence: int = 0
     has_lease: bool = False
+    alive_until: datetime | None = None  # by the last heartbeat, of a running task without a lease
+    is_redelivered: bool = False  # a second copy was discarded while the task had no lease
     has_begun: bool = False  # any message of the run
     silent_since: datetime | None = None  # when the lease expired
     overtaken_token: UUID | None = None  # of a message whose probe has arrived before it
@@ -82,19 +89,29 @@ def decide_progress(
     timeout: timedelta,
     total_end: datetime | None,
 ) -> AwaitedAttempt | Verdict:
-    """Return the new state of the attempt, or the verdict on a report that changes nothing."""
+    """Return the new state of the attempt, or the verdict on a report that changes nothing.
+
+    The report is that of a duplicate if the new state has another holder.
+    """
     before = attempt.delivery.of_message(token)
     is_same_holder, was_running = report.holder == before.holder, before.state == "running"
-    is_leased = was_running and before.has_lease and (attempt.lease_end or now) > now
-    if is_leased and not is_same_holder and report.sequence <= before.sequence:
-        return Verdict.DUPLICATE
-    is_late = report.sequence < before.sequence or (is_same_holder and before.state == "queued")
-    if is_late and report.state != "starting":
+    is_alive = was_running and ((attempt.lease_end if before.has_lease else before.alive_until) or now) > now
+    if report.sequence < before.sequence:
+        return Verdict.DUPLICATE if report.state == "starting" else Verdict.ACCEPTED
+    if is_alive and not is_same_holder and report.sequence == before.sequence:
+        if before.has_lease or report.state != "starting":
+            return Verdict.DUPLICATE
+        delivery = replace(before, has_lease=True, is_redelivered=True)
+        deadline = attempt.deadline or now + timeout
+        return AwaitedAttempt(delivery=delivery, deadline=deadline, lease_end=before.alive_until)
+    if is_same_holder and before.state == "queued" and report.state != "starting":
         return Verdict.ACCEPTED
     state, has_lease = "running" if report.state == "starting" else report.state, report.has_lease
     if state == "received" and is_same_holder and was_running:
         # The worker's main process learns of a start later than the API.
         state, has_lease = "running", before.has_lease
+    is_redelivered = before.is_redelivered and is_same_holder and state == "running"
+    has_lease = has_lease or is_redelivered
     deadline = now + report.delay + timeout
     if (
         was_running
@@ -114,6 +131,8 @@ def decide_progress(
         holder=report.holder,
         sequence=report.sequence,
         has_lease=has_lease,
+        alive_until=now + report.lease if state == "running" and not has_lease else None,
+        is_redelivered=is_redelivered,
         has_begun=before.has_begun or state == "running",
     )
     return AwaitedAttempt(delivery=delivery, deadline=deadline, lease_end=lease_end)

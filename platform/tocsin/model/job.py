@@ -25,6 +25,7 @@ from pydantic_core import InitErrorDetails, PydanticCustomError
 
 from tocsin import schedules
 from tocsin.errors import ScheduleError
+from tocsin.model.celery_attempts import with_set_attempts
 from tocsin.model.duration import Document, Flag, Seconds, Whole
 from tocsin.model.merge import implies_queue, long_forms
 from tocsin.model.notice import Notify
@@ -437,7 +438,9 @@ class JobDocument(Document):
             field.alias or name for name, field in cls.model_fields.items() if field.alias not in EXTRAS
         )
         is_complete = all(field in value for field in fields)
-        return value if is_complete or lists_limits(value) else with_limits(value, implied_limits(value))
+        if is_complete or lists_limits(value):
+            return value
+        return with_set_attempts(with_limits(value, implied_limits(value)))
 
     @field_validator("name")
     @classmethod

@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from tocsin.model.celery_attempts import with_patched_attempts
 from tocsin.model.workflow_limits import patched_limits
 
 # Objects whose keys the user chooses.
@@ -107,7 +108,7 @@ def merge_job(document: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]
     if isinstance(limit, dict) and not limit.get("max"):
         # The stored `max` must not bring back an overlap policy that the patch removes.
         merged["concurrency"].setdefault("overlap", "queue" if merged["concurrency"].get("key") else "allow")
-    return patched_limits(document, patch, merged)
+    return with_patched_attempts(patch, patched_limits(document, patch, merged))
 
 
 def kinds_of(schedule: dict[str, Any]) -> set[str]:

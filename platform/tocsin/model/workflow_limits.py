@@ -52,7 +52,7 @@ def implied_limits(job: Mapping[str, Any]) -> list[Limit]:
     """Return the limits of a document that is not complete and has no list."""
     return [
         limit
-        for limit, value in _options(job).items()
+        for limit, value in set_options(job).items()
         if value is not None and not (_is_printed(job) and value == DEFAULTS[limit])
     ]
 
@@ -64,9 +64,11 @@ def patched_limits(
     listed = (_workflow(merged) or {}).get("limits", ())
     if not isinstance(listed, list | tuple):
         return merged  # the validation refuses it
-    options = {} if lists_limits(patch) else _options(patch)
+    options = {} if lists_limits(patch) else set_options(patch)
     if _is_printed(patch):
-        options = {limit: value for limit, value in options.items() if value != _options(before).get(limit)}
+        options = {
+            limit: value for limit, value in options.items() if value != set_options(before).get(limit)
+        }
     kept = [limit for limit in listed if not isinstance(limit, str) or limit not in options]
     return with_limits(merged, [*kept, *(limit for limit, value in options.items() if value is not None)])
 
@@ -76,7 +78,7 @@ def unused_values(job: Mapping[str, Any]) -> dict[Limit, Any]:
     workflow = _workflow(job)
     return {
         limit: value
-        for limit, value in _options(job).items()
+        for limit, value in set_options(job).items()
         if workflow is not None and limit not in workflow.get("limits", ()) and value != DEFAULTS[limit]
     }
 
@@ -95,7 +97,7 @@ def as_file(job: dict[str, Any]) -> dict[str, Any]:
     elif "maxAttempts" not in unused:
         policy.pop("maxAttempts", None)
     file |= {"retryPolicy": policy} if policy else {}
-    if "timeout" in limits and "timeout" not in _options(job):
+    if "timeout" in limits and "timeout" not in set_options(job):
         file["timeout"] = values.duration_text(timedelta(seconds=DEFAULTS["timeout"]))
     elif "timeout" not in (*limits, *unused):
         file.pop("timeout", None)
@@ -113,7 +115,7 @@ def _is_printed(job: Mapping[str, Any]) -> bool:
     return job.keys() >= _PRINTED and isinstance(policy, dict) and "noRetryOn" in policy
 
 
-def _options(job: Mapping[str, Any]) -> dict[Limit, Any]:
+def set_options(job: Mapping[str, Any]) -> dict[Limit, Any]:
     """Return the values of the options in a document or a merge patch, which is not validated yet."""
     options: dict[Limit, Any] = {}
     for name in ("timeout", "timeoutSec", "timeout_sec"):

@@ -7,15 +7,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from tocsin.config.settings import Settings
-from tocsin.model.job import RetryPolicy
+from tocsin.model.celery_attempts import sets_attempts
 from tocsin.model.policy import allows_attempt
 from tocsin.model.tasks.celery_task import RESULT_HEADER, RETRIES_EXCEEDED, RUN_HEADER
 from tocsin.security.callback_token import callback_token, probe_token
 from tocsin.store.attempts.records import Claimed
 from tocsin.telemetry import traces
 from tocsin_tasks.celery_tasks.tracking.headers import ATTEMPT_HEADER, TOKEN_HEADER, URL_HEADER
-
-_DEFAULT_ATTEMPTS = RetryPolicy().max_attempts
 
 
 class AttemptHeaders:
@@ -29,8 +27,8 @@ class AttemptHeaders:
         """Return the headers for the task of a job."""
         if not is_tracked:
             return _of_run(claimed, task_id)
-        # A stored job does not show whether its number of attempts was set or is the default.
-        non_retryable = [RETRIES_EXCEEDED] if claimed.policy.max_attempts == _DEFAULT_ATTEMPTS else []
+        policy = claimed.policy
+        non_retryable = [] if sets_attempts(policy.max_attempts, policy.retry_on) else [RETRIES_EXCEEDED]
         return self._tracked(claimed, secret, task_id, {"nonRetryable": non_retryable})
 
     def of_step(

@@ -1,17 +1,21 @@
 """Send Celery tasks in batches, with one probe of the broker, one wait for its confirms and one wake-up of the loop.
 
 A thread takes one waiting task after another, so a slow task delays no task that another thread can send. If the
-app's code blocks, a timer confirms the earlier tasks of the batch, which would otherwise time out and be sent again.
+app's code blocks, a timer confirms the earlier tasks of the batch.
+
+A task times out only while it waits. Once a thread has taken it, a further attempt could send it a second time.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
+from math import inf
 from queue import Empty, LifoQueue
 from threading import Lock, Timer
 from typing import Any, TypeVar
@@ -19,11 +23,12 @@ from typing import Any, TypeVar
 from celery import Celery
 
 from tocsin import clock
-from tocsin_tasks.celery_tasks.producers import BrokerError, Check, PipelinedProducer
+from tocsin_tasks.celery_tasks.producers import BrokerError, Check, InvalidMessageError, PipelinedProducer
 
 T = TypeVar("T")
 BATCH_SECONDS = 0.1  # after which a batch takes no further task
 BLOCKED_SECONDS = 0.25
+MAX_BATCH_TASKS = 50
 
 
 @dataclass(slots=True, eq=False)
@@ -33,6 +38,12 @@ class _Sending:
     future: asyncio.Future[Any]
     result: Any = None
     error: BaseException | None = None
+    is_taken: bool = False
+
+    def check(self, check_options: Check, options: Mapping[str, Any]) -> None:
+        if self.future.cancelled():
+            raise RuntimeError("the attempt was stopped while the app prepared its task")
+        check_options(options)
 
     def on_broker_error(self, error: BaseException) -> None:
         self.error = self.error or BrokerError.of(error)
@@ -51,15 +62,18 @@ class Batch:
         self._lock = Lock()
 
     @contextmanager
-    def producer(self, app: Celery, check: Check) -> Iterator[PipelinedProducer]:
+    def producer(
+        self, app: Celery, check: Check, *, is_pipelined: bool = True
+    ) -> Iterator[PipelinedProducer]:
         """Yield the producer for the current task. Raises BrokerError, also while the producer is used."""
+        on_error = self._current.on_broker_error if is_pipelined else None
         try:
             if (producer := self._producer) is None:
                 producer = self._producer = self._take_producer(app)
                 producer.probe()
-            with producer.for_task(check, self._current.on_broker_error):
+            with producer.for_task(partial(self._current.check, check), on_error):
                 yield producer
-        except BrokerError:
+        except (BrokerError, InvalidMessageError):
             self.is_broken = True
             raise
 
@@ -105,15 +119,32 @@ class Batches:
         self._idle_producers: LifoQueue[PipelinedProducer] = LifoQueue()
         self._lock = Lock()
 
-    async def send(self, job_name: str, work: Callable[[Batch], T]) -> T:
-        """Call `work` in a thread, and return its result when the broker has its messages. Raises BrokerError."""
-        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    async def send(self, job_name: str, work: Callable[[Batch], T], deadline: float = inf) -> T:
+        """Call `work` in a thread, and return its result when the broker has its messages.
+
+        Raises BrokerError, and TimeoutError if no thread has taken the work by the monotonic deadline.
+        """
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[T] = loop.create_future()
+        sending = _Sending(job_name, work, future)
         with self._lock:
-            self._waiting.append(_Sending(job_name, work, future))
+            self._waiting.append(sending)
             if self._idle_threads:
                 self._idle_threads -= 1
                 self._submit(self._send_batch)
-        return await future
+        timer = (
+            loop.call_later(deadline - clock.monotonic(), self._expire, sending) if deadline < inf else None
+        )
+        try:
+            return await future
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _expire(self, sending: _Sending) -> None:
+        with self._lock:
+            if not (sending.is_taken or sending.future.done()):
+                sending.future.set_exception(TimeoutError())
 
     def next_jobs(self, limit: int) -> list[str]:
         """Return the names of the jobs whose tasks are sent next; any thread."""
@@ -123,14 +154,17 @@ class Batches:
     def _take(self) -> _Sending | None:
         with self._lock:
             while self._waiting:
-                if not (sending := self._waiting.popleft()).future.cancelled():
+                if not (sending := self._waiting.popleft()).future.done():
+                    sending.is_taken = True
                     return sending
         return None
 
     def _send_batch(self) -> None:
         batch, ends_at, timer = Batch(self._idle_producers), clock.monotonic() + BATCH_SECONDS, None
         try:
-            while not batch.is_broken and clock.monotonic() < ends_at and (sending := self._take()):
+            for _ in range(MAX_BATCH_TASKS):
+                if batch.is_broken or clock.monotonic() >= ends_at or not (sending := self._take()):
+                    break
                 if timer is None and batch.unconfirmed:
                     timer = Timer(BLOCKED_SECONDS, batch.confirm)
                     timer.start()

@@ -2,7 +2,7 @@
 
 - While the API takes no reports, silence means nothing. After an outage, Celery's workers get time to report.
 - If the result backend shows that the task has ended, the task is not repeated.
-- A task that had begun is lost with its worker.
+- A task that had begun is lost with its worker. If the broker's own copy of it was discarded, it is sent again.
 - The step of a canvas that had not begun may wait in its queue. A *probe* follows it through that queue: an expired
   message, which the hook reports and no worker executes. If the probe arrives first, the task's message is lost.
   The task of a job has no such wait, because its timeout includes the queue.
@@ -17,10 +17,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from math import inf
 from typing import Any, TypeVar
+from uuid import uuid4
 
 from celery import Celery, states
 from celery.backends.base import DisabledBackend
@@ -48,6 +50,7 @@ OUTAGE_INTERVAL = timedelta(seconds=10)
 MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL = 5.0, 3600.0  # seconds; the interval doubles
 SILENT_TIMEOUTS = 2  # further timeouts, for a solo pool, which reports nothing while it executes another task
 CLOCK_TOLERANCE = 5.0  # seconds by which a Celery worker's clock may be behind
+_ZONE_STEP = timedelta(minutes=15)  # every offset is a multiple
 _CHECK_HOOK = "check that all Celery workers call track(app) and can reach tocsin's API"
 
 
@@ -77,8 +80,8 @@ class Inquirer:
 
     async def inquire(
         self, claimed: Claimed, app: Celery, task_id: str, step: StepMessages | None
-    ) -> Outcome:
-        """Return how an attempt continues whose lease has expired. Raises NoEvidenceError."""
+    ) -> Outcome | None:
+        """Return how an attempt continues whose lease has expired; None to send its task. Raises NoEvidenceError."""
         sent = claimed.sent
         assert sent is not None
         may_be_queued = step is not None and not (sent.is_running or sent.is_overtaken)
@@ -92,6 +95,8 @@ class Inquirer:
                 raise
         if outcome := await self.outcome_in_backend(claimed, app, task_id, step):
             return outcome
+        if sent.delivery.of_message(sent.token).is_redelivered:
+            return None
         if not (step and may_be_queued):
             return _lost(sent)
         if may_be_ignored and not await step.send_probe():
@@ -108,11 +113,8 @@ class Inquirer:
         tolerance = CLOCK_TOLERANCE if claimed.lease.attempt == 1 else 0
         run_age, attempt_age = max(claimed.elapsed, claimed.passed_on_seconds), claimed.passed_on_seconds
         stored = await self._stored(claimed, app, task_id)
-        age = (
-            (claimed.sent.claimed_at - utc(str(stored["date_done"]))).total_seconds()
-            if stored.get("date_done")
-            else inf
-        )
+        ended_at = stored.get("date_done")
+        age = (claimed.sent.claimed_at - ended_at).total_seconds() if ended_at else inf
         has_hook = claimed.sent.delivery.has_begun
         if stored.get("status") == states.FAILURE and claimed.is_sent and age <= attempt_age + tolerance:
             error = f"the task has failed without a report, as the result backend shows: {stored['result']!r}"
@@ -141,7 +143,9 @@ class Inquirer:
             backend = app.backend
             if isinstance(backend, DisabledBackend | RPCBackend):  # RPC results reach only their caller
                 return {}
-            return dict(backend.get_task_meta(task_id, cache=False))
+            stored = dict(backend.get_task_meta(task_id, cache=False))
+            has_end = stored.get("status") in states.READY_STATES and stored.get("date_done")
+            return stored | {"date_done": _instant(backend, stored["date_done"]) if has_end else None}
 
         try:
             async with asyncio.timeout(REQUEST_SECONDS):
@@ -171,6 +175,21 @@ class Inquirer:
 def postponed(problem: str) -> Resume:
     """Return the outcome of an inquiry that an outage has prevented."""
     return Resume(error=f"the state of the task is unknown, because {problem}", delay=OUTAGE_INTERVAL)
+
+
+def _instant(backend: Any, date_done: datetime | str) -> datetime:
+    """Return the instant of a result. Without an offset, the time is in the zone of the app or of its database.
+
+    No setting names that zone for all backends, so a result is stored to measure it.
+    """
+    if datetime.fromisoformat(str(date_done)).tzinfo is not None:
+        return utc(str(date_done))
+    sample_id = str(uuid4())
+    backend.store_result(sample_id, None, states.SUCCESS)
+    offset = utc(str(backend.get_task_meta(sample_id, cache=False)["date_done"])) - clock.now()
+    with suppress(NotImplementedError):
+        backend.forget(sample_id)
+    return utc(str(date_done)) - round(offset / _ZONE_STEP) * _ZONE_STEP
 
 
 def _lost(sent: SentTask) -> Failed:

@@ -14,18 +14,15 @@ from contextlib import nullcontext
 from itertools import takewhile
 from typing import Any
 
-from amqp.exceptions import MessageNacked
-from kombu.exceptions import OperationalError
+from amqp.exceptions import FrameSyntaxError, MessageNacked
+from kombu.exceptions import EncodeError
 
 from tocsin.config import topology
-from tocsin.config.queues import NOWHERE
 
 OnError = Callable[[BaseException], None]
-LARGE_BODY = 1_000_000  # bytes; RabbitMQ closes the channel of a message over its limit
-
-
-class BlockedBrokerError(OperationalError):
-    """Error: the broker has an alarm."""
+# RabbitMQ closes the channel of a message over one of its limits, so such a message is confirmed alone.
+LARGE_BODY = 65_536  # bytes
+LONG_EXPIRATION = 365 * 86_400_000  # milliseconds
 
 
 class Pipeline:
@@ -53,15 +50,14 @@ class AmqpPipeline(Pipeline):
         self._tag = 0
         self._unconfirmed: dict[int, OnError] = {}  # by delivery tag
         self._write, channel.basic_publish = channel.basic_publish, self._publish
-        channel.connection.on_blocked = _refuse
+        self._probe_channel = topology.probe_channel(channel.connection)
+        channel.connection.on_blocked = topology.raise_blocked
         channel.events["basic_ack"].add(self._remove)
         channel.events["basic_nack"].add(self._on_nack)
         channel.confirm_select()
 
     def probe(self) -> None:
-        self.on_error = _raise
-        self._publish(self.channel.prepare_message(b""), exchange="", routing_key=NOWHERE)
-        self.confirm()
+        topology.check_no_alarm(self._probe_channel)
 
     def confirm(self) -> None:
         while self._unconfirmed:
@@ -75,12 +71,16 @@ class AmqpPipeline(Pipeline):
             on_error(error)
 
     def _publish(self, message: Any, **options: Any) -> None:
-        if is_large := len(message.body) > LARGE_BODY:
+        expiration = int(message.properties.get("expiration") or 0)
+        if is_alone := len(message.body) > LARGE_BODY or not 0 <= expiration <= LONG_EXPIRATION:
             self.confirm()
-        self._write(message, **options)
+        try:
+            self._write(message, **options)
+        except FrameSyntaxError as error:  # py-amqp has written nothing
+            raise EncodeError(str(error)) from error
         self._tag += 1
         self._unconfirmed[self._tag] = self.on_error
-        if is_large:
+        if is_alone:
             self.confirm()
 
     def _remove(self, tag: int, multiple: bool) -> list[OnError]:
@@ -136,7 +136,3 @@ PIPELINES: dict[str, type[Pipeline]] = {
 
 def _raise(error: BaseException) -> None:
     raise error
-
-
-def _refuse(_: Any) -> None:
-    raise BlockedBrokerError("the broker has a memory or disk alarm and takes no messages")

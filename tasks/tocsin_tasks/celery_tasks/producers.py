@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from threading import RLock
 from traceback import walk_tb
 from typing import Any
 
-from amqp.exceptions import AMQPError, MessageNacked, NotFound
+from amqp import spec
+from amqp.exceptions import AMQPError, MessageNacked, NotFound, PreconditionFailed
 from celery import Celery
 from kombu.exceptions import OperationalError
 from kombu.messaging import Producer
@@ -29,6 +31,10 @@ class BrokerError(Exception):
         return cls(f"{type(error).__name__}: {error}")
 
 
+class InvalidMessageError(Exception):
+    """Refusal of a message that the broker would refuse in each further attempt."""
+
+
 class PipelinedProducer(Producer):
     """Producer for one thread. Only `confirm` may be called by another one."""
 
@@ -37,7 +43,8 @@ class PipelinedProducer(Producer):
         self._lock = RLock()
         self._pipeline = Pipeline(None)
         self._check: Check = lambda _: None
-        self._routes: set[tuple[Any, ...]] = set()  # that the channel has used without an error
+        self._on_error: OnError | None = None
+        self._shapes: set[tuple[Any, ...]] = set()  # of the messages that the channel has accepted
         self._existing_queues: set[str] = set()
 
     @property
@@ -58,17 +65,17 @@ class PipelinedProducer(Producer):
     def _probe(self) -> None:
         if self._pipeline.channel is not self.channel:
             self._pipeline = PIPELINES.get(self.connection.transport.driver_type, Pipeline)(self.channel)
-            self._routes.clear()
+            self._shapes.clear()
         with self._using_channel():
             self._pipeline.probe()
 
     @contextmanager
-    def for_task(self, check: Check, on_error: OnError) -> Iterator[None]:
+    def for_task(self, check: Check, on_error: OnError | None) -> Iterator[None]:
         """Send no message for whose options `check` raises, and report a later refusal to `on_error`.
 
-        Raises BrokerError instead of the errors of the broker.
+        Without `on_error`, `publish` waits for the broker. Raises BrokerError instead of the errors of the broker.
         """
-        self._check, self._pipeline.on_error = check, on_error
+        self._check, self._on_error = check, on_error
         try:
             yield
         except Exception as error:
@@ -80,18 +87,37 @@ class PipelinedProducer(Producer):
 
     def publish(self, body: Any, routing_key: Any = None, *args: Any, **options: Any) -> Any:
         self._check(options | {"routing_key": routing_key})
+        write = partial(self._write, body, routing_key, *args, **options)
+        try:
+            return write()
+        except PreconditionFailed as error:
+            if error.method_sig == spec.Basic.Publish:
+                raise InvalidMessageError(error.reply_text) from error
+            raise
+        except self.connection.connection_errors:
+            if self._on_error is not None:
+                raise
+        # As in celery beat, the task's class does not notice a cut connection.
+        self.probe()
+        return write()
+
+    def _write(self, *args: Any, **options: Any) -> Any:
         declared = options.get("declare") or ()
-        route = tuple(getattr(entity, "name", entity) for entity in (options.get("exchange"), *declared))
+        shape = _shape_of(options)
         with self._using_channel():
-            # The first message of a route is confirmed alone, because a wrong exchange or queue closes the channel.
-            if is_new := route not in self._routes:
+            # The first message of a shape is confirmed alone, because a refusal closes the channel.
+            if is_alone := shape not in self._shapes or self._on_error is None:
                 self._pipeline.confirm()
-            elif all(entity.can_cache_declaration for entity in declared):
+            if shape in self._shapes and all(entity.can_cache_declaration for entity in declared):
                 options["declare"] = None  # kombu would copy each of them, and then find it declared
-            result = super().publish(body, routing_key, *args, **options)  # type: ignore[no-untyped-call]
-            if is_new:
+            errors: list[BaseException] = []
+            self._pipeline.on_error = self._on_error or errors.append
+            result = super().publish(*args, **options)  # type: ignore[no-untyped-call]
+            if is_alone:
                 self._pipeline.confirm()
-                self._routes.add(route)
+                self._shapes.add(shape)
+        if errors:
+            raise BrokerError.of(errors[0]) from errors[0]
         return result
 
     def confirm(self) -> None:
@@ -125,6 +151,16 @@ class PipelinedProducer(Producer):
     def _broker_errors(self) -> tuple[type[BaseException], ...]:
         of_transport = *self.connection.connection_errors, *self.connection.channel_errors
         return OSError, AMQPError, MessageNacked, OperationalError, *of_transport
+
+
+def _shape_of(options: Mapping[str, Any]) -> tuple[Any, ...]:
+    """Return the parts of a message for which RabbitMQ may refuse it, from the arguments of kombu's `publish`."""
+    entities, headers = (
+        (options.get("exchange"), *(options.get("declare") or ())),
+        options.get("headers") or {},
+    )
+    names = (getattr(entity, "name", entity) for entity in entities)
+    return *names, options.get("user_id"), type(headers.get("CC")), type(headers.get("BCC"))
 
 
 def _connection_of(app: Celery) -> Any:

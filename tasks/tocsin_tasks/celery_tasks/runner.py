@@ -18,13 +18,14 @@ The step of a canvas is sent as Celery has built it (`stored_messages`). A task 
 again only after an `inquiry`.
 
 Weaknesses: without a callback the message is not tracked beyond the broker. Every reader of the team's broker can
-report. A worker that dies between sending and recording sends again with the next attempt.
+report. The tasks that a dead worker has sent but not recorded are sent again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
@@ -36,7 +37,7 @@ from threading import Lock
 from typing import Any, TypeVar
 from uuid import NAMESPACE_URL, uuid5
 
-from celery import Celery
+from celery import Celery, Task
 from celery.app.utils import find_app
 from kombu.exceptions import EncodeError
 
@@ -55,6 +56,7 @@ from tocsin.model.tasks.celery_task import (
 )
 from tocsin.runtime.green_threads import refuse_green_threads
 from tocsin.store.attempts.records import Claimed
+from tocsin.store.shards import Shard
 from tocsin_tasks.celery_tasks.app_directory import AppDirectory, ForeignAppError, OtherWorkerError
 from tocsin_tasks.celery_tasks.attempt_headers import AttemptHeaders
 from tocsin_tasks.celery_tasks.batches import Batch, Batches
@@ -62,7 +64,7 @@ from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule,
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
 from tocsin_tasks.celery_tasks.inquiry import Inquirer, NoEvidenceError, StepMessages, postponed
 from tocsin_tasks.celery_tasks.missed_times import MissedTimes
-from tocsin_tasks.celery_tasks.producers import BrokerError, PipelinedProducer
+from tocsin_tasks.celery_tasks.producers import BrokerError, InvalidMessageError, PipelinedProducer
 from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
 from tocsin_tasks.celery_tasks.stored_messages import StoredStep
 from tocsin_tasks.execution.attempts import Attempt
@@ -80,6 +82,7 @@ from tocsin_tasks.own_broker import OwnBrokerApp
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
+MAX_UNRECORDED_TASKS = 100  # of one shard, which a crash of this process would repeat
 _THREADS = 4
 _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
@@ -116,6 +119,9 @@ class CeleryRunner(Runner):
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="celery-send")
         self._context = beat.context.copy() if beat and beat.app else None
         self._batches = Batches(self._submit, threads)
+        self._windows: dict[Shard, asyncio.Semaphore] = defaultdict(
+            partial(asyncio.Semaphore, MAX_UNRECORDED_TASKS)
+        )
         self._rows = CurrentRows(self._batches.next_jobs)
         self._loading = Lock()
         self._app: Celery | None = None
@@ -182,8 +188,9 @@ class CeleryRunner(Runner):
         try:
             if claimed.sent is not None and (outcome := await self._inquire(task, attempt)):
                 return outcome
-            async with asyncio.timeout(attempt.deadline - clock.monotonic()):
-                outcome = await self._batches.send(claimed.job_name, partial(self._send_task, task, attempt))
+            await self._wait_for_window(attempt)
+            work = partial(self._send_task, task, attempt)
+            outcome = await self._batches.send(claimed.job_name, work, attempt.deadline)
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
@@ -208,6 +215,15 @@ class CeleryRunner(Runner):
         self._missed.note_sent(claimed)
         self._failed = None
         return outcome
+
+    async def _wait_for_window(self, attempt: Attempt) -> None:
+        """Return when few enough tasks of the run's shard are sent but not recorded. Raises TimeoutError."""
+        if attempt.slots is None:  # no finisher stores its result
+            return
+        window = self._windows[self._settings.shards.shard_of(attempt.key.partition)]
+        async with asyncio.timeout(attempt.deadline - clock.monotonic()):
+            await window.acquire()
+        attempt.on_removed = window.release
 
     async def _inquire(self, task: StoredStep | CeleryTask, attempt: Attempt) -> Outcome | None:
         """Return the outcome of a run whose task was sent before; None if this attempt must send the task."""
@@ -298,8 +314,11 @@ class CeleryRunner(Runner):
             step.publish_probe(producer, self._headers.of_probe(claimed))
         return may_be_queued
 
-    def _producer(self, batch: Batch, claimed: Claimed) -> AbstractContextManager[PipelinedProducer]:
-        return batch.producer(self._loaded()[0], partial(self._directory.check_message, claimed.namespace))
+    def _producer(
+        self, batch: Batch, claimed: Claimed, *, is_pipelined: bool = True
+    ) -> AbstractContextManager[PipelinedProducer]:
+        check = partial(self._directory.check_message, claimed.namespace)
+        return batch.producer(self._loaded()[0], check, is_pipelined=is_pipelined)
 
     def _own_app(self, app: Celery) -> str | None:
         return None if self._entries is None else self._name_of(app)
@@ -318,7 +337,8 @@ class CeleryRunner(Runner):
             if entry is not None and self._missed.has(claimed, clock.now()):
                 raise _MissedTimeError
             task_id = self._task_id(entry or task, claimed)
-            with self._producer(batch, claimed) as producer:
+            is_pipelined = not _has_own_sending(app, entry.task if entry else task.name)
+            with self._producer(batch, claimed, is_pipelined=is_pipelined) as producer:
                 # `retry`: what the broker may have is not written again before it answers.
                 common: dict[str, Any] = {
                     "task_id": task_id,
@@ -408,6 +428,12 @@ def task_id_of(run_id: str, settings: Settings) -> str:
     return str(uuid5(NAMESPACE_URL, run_id)) if settings.celery_task_id == "uuid" else run_id
 
 
+def _has_own_sending(app: Celery, name: str) -> bool:
+    """Return whether a task's class overrides `apply_async`, and so must see the broker's errors to free a lock."""
+    task = app.tasks.get(name)
+    return task is not None and task.__class__.apply_async is not Task.apply_async
+
+
 def _refused_by_app(claimed: Claimed, error: BaseException | None) -> Outcome:
     """Return a failure that is not retried: celery beat drops such a time as well, and locks rely on that."""
     if isinstance(error, ForeignAppError):
@@ -415,6 +441,9 @@ def _refused_by_app(claimed: Claimed, error: BaseException | None) -> Outcome:
     if isinstance(error, EncodeError):
         log.error("task_not_sent job=%s error=%s: its arguments cannot be encoded", claimed.job_name, error)
         return failed(Reason.BAD_TASK, f"the arguments cannot be encoded: {error}")
+    if isinstance(error, InvalidMessageError):
+        log.error("task_not_sent job=%s error=%s: the broker refuses its message", claimed.job_name, error)
+        return failed(Reason.BAD_TASK, f"the broker refuses the message: {error}")
     log.error("task_not_sent job=%s error=%r: the app has raised it", claimed.job_name, error, exc_info=error)
     return failed(Reason.PERMANENT, f"the app did not send the task: {type(error).__name__}: {error}")
 

@@ -69,6 +69,7 @@ class Attempt:
     details: Any = None  # details of an activity's last heartbeat
     result: Result | None = None  # set when it has ended and waits to be stored
     on_stored: Callable[[], None] | None = None  # called when the database has confirmed the runner's outcome
+    on_removed: Callable[[], None] | None = None  # called when its result is stored or dropped
     is_result_refused: bool = False  # `result` reports that the database did not accept the real one
     key: RunKey = field(init=False)
 
@@ -145,6 +146,8 @@ class Attempts:
             self._lent -= 1
         else:
             self.admission.release(attempt.slot)
+        if attempt.on_removed is not None:
+            attempt.on_removed()
         self._removed.set()
 
     def lend(self, attempt: Attempt) -> bool:

@@ -211,6 +211,7 @@ def _can_be_deferred(attempt: Attempt) -> bool:
         result is not None
         and result.ending is Ending.SUCCEEDED
         and _is_small(result)
+        and attempt.on_removed is None
         and not (claimed.lease.on_request or claimed.lease.of or claimed.lease.is_workflow)
         and (is_stored_in_time or not claimed.blocks_others)
     )

@@ -6,6 +6,7 @@ from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
+from tocsin.model.celery_attempts import with_patched_attempts
 from tocsin.model.tasks.celery_task import is_step_of_canvas
 from tocsin.store.workflows.lookup import LINK
 from tocsin.workflows import children, definitions
@@ -36,7 +37,8 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
         if is_step_of_canvas(call["task"]):
             final_errors = {"nonRetryable": [*options.non_retryable, class_name(PermanentError)]}
             call |= {"task": {"celery": call["task"]["celery"] | final_errors}, "reportsStart": True}
-        return {**call, **_options(options, data["name"]), **_start_by(requested, options)}
+        definition = {**call, **_options(options, data["name"]), **_start_by(requested, options)}
+        return with_patched_attempts(data["options"], definition)
     if "options" in data:
         options = ActivityOptions.model_validate(data["options"])
     else:

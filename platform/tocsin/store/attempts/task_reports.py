@@ -103,9 +103,10 @@ async def _store_round(
                 endings.append((report, row.namespace, decision))
             else:
                 changes.append((report, row, decision))
-        for report in await _write(conn, changes) if changes else ():
+        for report, _, attempt in await _write(conn, changes) if changes else ():
             if isinstance(report.content, Progress):
-                verdicts[report] = Verdict.ACCEPTED
+                is_holder = attempt.delivery.holder == report.content.holder
+                verdicts[report] = Verdict.ACCEPTED if is_holder else Verdict.DUPLICATE
 
     await generic.run(store_states)
     if endings:
@@ -163,8 +164,8 @@ def _result(report: TaskReport, row: Any, outcome: callbacks.Report) -> Result:
     )
 
 
-async def _write(conn: Connection, changes: Sequence[_Change]) -> list[TaskReport]:
-    """Return the reports whose runs had not changed."""
+async def _write(conn: Connection, changes: Sequence[_Change]) -> list[_Change]:
+    """Return the changes whose runs had not changed meanwhile."""
     reports, rows, attempts = zip(*changes, strict=True)
     keys = [report.key for report in reports]
     arguments = key_arguments(keys) | {
@@ -177,7 +178,7 @@ async def _write(conn: Connection, changes: Sequence[_Change]) -> list[TaskRepor
         "notes": text_array(report.note for report in reports),
     }
     cursor = await execute_long(conn, Days.of_keys(keys).bind(celery_tasks.STORE_PROGRESS), arguments)
-    return [reports[n - 1] for (n,) in await cursor.fetchall()]
+    return [changes[n - 1] for (n,) in await cursor.fetchall()]
 
 
 def note_probe(conn: ApiConnection, key: RunKey, token: str) -> None:

@@ -45,14 +45,20 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 def new_job(
-    doc: JobDocument, namespace: str, now: datetime, workflow_kind: str = "job", position: int | None = None
+    doc: JobDocument,
+    namespace: str,
+    now: datetime,
+    workflow_kind: str = "job",
+    position: int | None = None,
+    since: datetime | None = None,
 ) -> tuple[Job, dict[str, Any]]:
     """Return the job that is created `now`, and its row. Raises InvalidError.
 
-    `workflow_kind` is `job`, `started` or `hidden`; see the table `workflow_jobs`.
+    `workflow_kind` is `job`, `started` or `hidden`; see the table `workflow_jobs`. The schedule counts from `since`
+    if that is earlier.
     """
     job_id, document = new_job_id(namespace, doc.name, now, position), doc.document()
-    due = first_due(job_id, doc, now)
+    due = first_due(job_id, doc, min(since or now, now))
     row = row_of(job_id, namespace, doc, document, due, now, is_started=workflow_kind == "started")
     row |= {"workflow_kind": workflow_kind, "version": 1}
     if doc.service_level is not None:
@@ -76,11 +82,17 @@ def create(conn: Connection, doc: JobDocument, namespace: str, workflow_kind: st
 
 
 def create_all(
-    conn: Connection, docs: Sequence[JobDocument], namespace: str, workflow_kind: str = "job"
+    conn: Connection,
+    docs: Sequence[JobDocument],
+    namespace: str,
+    workflow_kind: str = "job",
+    since: datetime | None = None,
 ) -> list[Job]:
     """Create jobs of one shard. Raises ConflictError `name_taken` and InvalidError; then the caller rolls back."""
     now = database_now(conn)
-    new_jobs = [new_job(doc, namespace, now, workflow_kind, position) for position, doc in enumerate(docs)]
+    new_jobs = [
+        new_job(doc, namespace, now, workflow_kind, position, since) for position, doc in enumerate(docs)
+    ]
     inserted = set(conn.exec_driver_sql(sql.CREATE, (json_text([row for _, row in new_jobs]),)).scalars())
     for doc, (job, _) in zip(docs, new_jobs, strict=True):
         if job.job_id not in inserted:

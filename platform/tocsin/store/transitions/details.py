@@ -12,16 +12,18 @@ WHERE partition_id = %s AND job_id = %s AND scheduled_at = %s AND attempt = %s A
 """
 
 # Index: runs_pkey of the scheduled days. Cost: one probe and one new row version per run. The lease is not renewed
-# beyond the deadline: a worker that hangs but still sends heartbeats cannot keep a run for ever. A run awaiting a callback
-# has its lease until the deadline, which a late heartbeat must not shorten. The CASE keeps the planner from taking
-# `IS NULL` for a rare condition, and comparing all runs of a new day with each key.
+# beyond the deadline: a worker that hangs but still sends heartbeats cannot keep a run for ever. A Celery task is
+# exempt, because its worker cannot stop the app's code, which may still send it. A run awaiting a callback has its
+# lease until the deadline, which a late heartbeat must not shorten. The CASE keeps the planner from taking `IS NULL`
+# for a rare condition, and comparing all runs of a new day with each key.
 HEARTBEAT = f"""
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT * FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(attempts)s::int4[],
                          %(tokens)s::uuid[]) AS a (partition_id, job_id, scheduled_at, attempt, token)
     ORDER BY partition_id, job_id, scheduled_at
 )
-UPDATE runs r SET lease_expires_at = least(c.now + %(lease)s, r.deadline_at + %(grace)s, c.now + {time_limits.OWN_LEASE})
+UPDATE runs r SET lease_expires_at = least(c.now + %(lease)s, c.now + {time_limits.OWN_LEASE},
+                                           CASE WHEN r.task_kind <> 'celery' THEN r.deadline_at + %(grace)s END)
 FROM held h, clock c
 WHERE r.partition_id = h.partition_id AND r.job_id = h.job_id AND r.scheduled_at = h.scheduled_at
   AND ON_DAYS(r.scheduled_at) AND r.attempt = h.attempt

@@ -4,8 +4,8 @@ Celery decides what is sent. A *recording* (`tocsin_track.recording`) has the me
 first those of `apply_async`, and then those that follow each task. Each message becomes a step, and stays unopened.
 The only rule of a canvas here is that of a result backend: a chord continues when all its members have ended.
 
-The canvas ends when no step is left. It has failed if a failure has left it without its result, so the failure of a
-callback does not change the outcome, as in Celery.
+The canvas ends when no step is left. It has failed if a failure or a skipped task has left it without its result, so
+the failure of a callback does not change the outcome, as in Celery.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from math import inf
 from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 
+from tocsin.model.status import Reason
 from tocsin.model.tasks.celery_task import APPLY_TASK, CHORD_TASK, FAILURE_TASK, RETRIES_EXCEEDED
 from tocsin.workflows.engine.decisions import LOGGER_NAME
 from tocsin.workflows.engine.execution import current
@@ -60,6 +61,7 @@ class CanvasExecution:
         self._chords: dict[str, _Chord] = defaultdict(_Chord)
         self._results: dict[str, Payload] = {}
         self._errors: list[ActivityError] = []
+        self._skipped: list[str] = []  # names of tasks
 
     async def run(self, start: dict[str, Any]) -> Any:
         """Return the payload of the result, a tuple of them for a group, or None. Raises ActivityError.
@@ -77,11 +79,16 @@ class CanvasExecution:
         finally:
             for step in self._steps:
                 step.cancel()
-        if self._errors and not all(task_id in self._results for task_id in _leaves(recording.get("root"))):
+        has_result = all(task_id in self._results for task_id in _leaves(recording.get("root")))
+        if self._errors and not has_result:
             first, *later_errors = self._errors
             raise first from (
                 ExceptionGroup("other tasks have failed", later_errors) if later_errors else None
             )
+        if self._skipped and not has_result:
+            name = self._skipped[0]
+            error_text = "the task was not sent: `apply_async` of its class has returned without a message"
+            raise ActivityError(name, Reason.PERMANENT, error_text)
         for error in self._errors if not self._workflow.is_replaying else ():
             logging.getLogger(LOGGER_NAME).error(
                 "canvas_callback_failed run_id=%s: %s", self._workflow.run_id, error
@@ -94,6 +101,7 @@ class CanvasExecution:
     def _follow(self, recording: Mapping[str, Any], source: Message | None) -> None:
         """Start the steps of a recording. `source` is the message of the task that has made it."""
         messages = recording["messages"]
+        self._skipped += recording.get("skipped", ())
         if len(messages) > BATCH_MESSAGES and self._workflow.patched("tocsin: batches of Celery tasks"):
             self._start(self._start_in_batches(messages))
         else:
@@ -188,11 +196,12 @@ def _failure(error: ActivityError) -> dict[str, Any]:
     return {**facts, "exception": json.dumps(report.get("exception", own))}
 
 
-def _leaves(ids: Any) -> Iterator[str]:
+def _leaves(ids: Any) -> Iterator[str | None]:
+    """Yield the IDs of the tasks that have the result of a canvas. A skipped task may have none."""
     if isinstance(ids, list):
         for item in ids:
             yield from _leaves(item)
-    elif ids is not None:
+    else:
         yield ids
 
 

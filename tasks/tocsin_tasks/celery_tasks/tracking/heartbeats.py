@@ -26,22 +26,31 @@ _ROUND_INTERVAL = 0.25  # seconds
 class _HeldTask:
     due_at: float
     attempt: Attempt = field(compare=False)
-    request: Any = field(
-        compare=False
-    )  # weak reference: the worker drops its requests when it loses the broker
+    request: Any = field(compare=False)  # weak reference, so that a dropped request is forgotten
+    consumer: Any = field(compare=False)
+    connection_number: int = field(compare=False)  # of the consumer, when it received the request
     has_lease_while_waiting: bool = field(compare=False)
 
-    def heartbeat(self) -> Report | None:
-        """Return the report of the task's state; None if the worker no longer has the task."""
+    def has_ended(self) -> bool:
+        """Return whether the worker no longer has the task."""
         from celery.worker.state import active_requests, reserved_requests
 
-        attempt, request = self.attempt, self.request()
-        if request is None or attempt.is_reported:
-            return None
+        request = self.request()
+        if request is None or self.attempt.is_reported:
+            return True
         if request in active_requests:
-            report = attempt.state_report("running", f"started on {request.hostname}")
-            return report if attempt.takes_heartbeats else None
-        if request.time_start is not None and request not in reserved_requests:
+            return not self.attempt.takes_heartbeats
+        return request.time_start is not None and request not in reserved_requests
+
+    def heartbeat(self) -> Report | None:
+        """Return the report of the task's state; None unless the task runs, or is certain to run."""
+        from celery.worker.state import active_requests
+
+        attempt, request = self.attempt, self.request()
+        if request is not None and request in active_requests:
+            return attempt.state_report("running", f"started on {request.hostname}")
+        # A worker that loses its broker drops its waiting requests, except those that its pool has taken.
+        if request is None or self.consumer.restart_count != self.connection_number:
             return None
         delay = max(seconds_until(request.eta.isoformat()), 0) if request.eta else 0
         note = f"received by {request.hostname}"
@@ -61,9 +70,13 @@ class Heartbeats:
         self._new_tasks: deque[_HeldTask] = deque()
         self._thread: threading.Thread | None = None
 
-    def add(self, attempt: Attempt, request: Any, *, has_lease_while_waiting: bool) -> None:
+    def add(self, attempt: Attempt, request: Any, consumer: Any, *, has_lease_while_waiting: bool) -> None:
         """Send heartbeats until the worker no longer has the request."""
-        self._new_tasks.append(_HeldTask(0.0, attempt, weakref.ref(request), has_lease_while_waiting))
+        self._new_tasks.append(
+            _HeldTask(
+                0.0, attempt, weakref.ref(request), consumer, consumer.restart_count, has_lease_while_waiting
+            )
+        )
         if self._thread is None:
             self._thread = threading.Thread(target=self._send_forever, name="tocsin-heartbeats", daemon=True)
             self._thread.start()
@@ -75,12 +88,15 @@ class Heartbeats:
             due = [self._new_tasks.popleft() for _ in range(len(self._new_tasks))]
             while tasks and tasks[0].due_at <= time.monotonic():
                 due.append(heapq.heappop(tasks))
-            tasks_by_report = {report: task for task in due if (report := task.heartbeat())}
-            send_all(tasks_by_report)
-            for report, task in tasks_by_report.items():
-                if report.verdict is None:
+            reports = [(task, task.heartbeat()) for task in due if not task.has_ended()]
+            send_all(report for _, report in reports if report)
+            for task, report in reports:
+                if report is None:
+                    task.plan_next(0)
+                elif report.verdict is None:
                     task.due_at = time.monotonic() + RETRY_PAUSE
+                elif report.verdict == REFUSED:
+                    continue
                 else:
                     task.plan_next(report.body.get("delaySec", 0))
-                if report.verdict != REFUSED:
-                    heapq.heappush(tasks, task)
+                heapq.heappush(tasks, task)

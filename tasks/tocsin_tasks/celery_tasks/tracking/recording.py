@@ -5,7 +5,7 @@ context. While a recording is on, the messages are kept instead of published. So
 workflow counts in place of the result backend. `celery_canvas/canvas_execution` reads a recording.
 
 Weakness: Celery has no signal that can change the destination of a message or the counting of a chord, so the hook
-wraps `Celery.send_task` and methods of the result backend.
+wraps `Celery.send_task`, `Signature.apply_async` and methods of the result backend.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import re
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial, wraps
@@ -25,7 +25,9 @@ from weakref import WeakValueDictionary
 
 from celery import Celery, states
 from celery.app.utils import Settings
+from celery.canvas import Signature
 from celery.result import GroupResult
+from kombu.exceptions import OperationalError
 from kombu.serialization import dumps as serialize
 from kombu.serialization import loads as deserialize
 from kombu.serialization import prepare_accept_content
@@ -54,6 +56,7 @@ class Recording:
         self.messages: list[dict[str, Any]] = []
         self.chords: list[dict[str, Any]] = []  # changes of chords, each with its `group`
         self.result: Payload | None = None
+        self.skipped: list[str] = []  # names of the tasks whose `apply_async` has sent nothing
         self.added_ids: set[str] = set()  # of tasks that were added to a chord
         self._new_chords: list[tuple[Any, Any]] = []  # header and body, until the first member is sent
         _install(app)
@@ -78,7 +81,7 @@ class Recording:
 
     def document(self) -> dict[str, Any]:
         """Return the recording as JSON."""
-        fields = {"result": self.result, "chords": self.chords, "root": self.root}
+        fields = {"result": self.result, "chords": self.chords, "root": self.root, "skipped": self.skipped}
         document = {**{name: value for name, value in fields.items() if value}, "messages": self.messages}
         if self.root == []:
             document["root"] = []
@@ -159,7 +162,9 @@ class _RecordingProducer:
         if "task" in (options.get("headers") or {}):
             self._recording.add_message(self._app, body, options, self._call)
             return
-        with self._app.producer_or_acquire() as producer:
+        # A canvas continues without its events while the broker is down.
+        errors = OperationalError, *self.connection.connection_errors, *self.connection.channel_errors
+        with suppress(*errors), self._app.producer_or_acquire() as producer:
             producer.publish(body, **options)
 
 
@@ -251,6 +256,7 @@ def _install(app: Any) -> None:
     if app.conf.task_protocol != 2:
         raise ValueError("a durable canvas needs Celery's message protocol 2: remove task_protocol")
     replace_method(Celery, "send_task", _send_task)
+    replace_method(Signature, "apply_async", _apply_signature)
     install_in_backend(app.backend)
     if app.conf.task_always_eager:  # in a test, whose workflow must still get the messages
         Settings.task_always_eager = property(lambda conf: conf["task_always_eager"] and not _active())
@@ -270,6 +276,16 @@ def _call_backend(name: str, original: Callable[..., Any], backend: Any, *args: 
 def _store_result(original: Callable[..., Any], *args: Any, **options: Any) -> Any:
     recording = current.get()
     return original(*args, **options) if recording is None or recording.stores_results else None
+
+
+def _apply_signature(original: Callable[..., Any], signature: Any, /, *args: Any, **options: Any) -> Any:
+    if (recording := _active()) is None:
+        return original(signature, *args, **options)
+    earlier_messages = len(recording.messages)
+    result = original(signature, *args, **options)
+    if len(recording.messages) == earlier_messages:
+        recording.skipped.append(signature.task)
+    return result
 
 
 def _send_task(original: Callable[..., Any], app: Any, /, *args: Any, **options: Any) -> Any:

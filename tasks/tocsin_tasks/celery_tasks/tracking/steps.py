@@ -20,18 +20,20 @@ from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 from weakref import WeakSet
 
-from celery import states
+from celery import Task, states
 from celery.app.task import Context
 from celery.app.trace import task_has_custom
-from celery.exceptions import ChordError, Retry
+from celery.exceptions import ChordError, Reject, Retry
 from kombu.exceptions import EncodeError
 from kombu.utils.json import loads as load_json
 
+from . import outages
 from .headers import attempt_of
 from .recording import Payload, Recording, current, install_in_backend, pack, replace_method, unpack
 
 FAILURE_TASK, CHORD_TASK, RESULT_TASK = "tocsin.failure", "tocsin.chord", "tocsin.result"
 ERRBACK_TASK = "tocsin.errbacks"  # for the canvases of 0.4.0
+_BACKEND_PAUSE = 5  # seconds between two reads of a result backend that is down
 
 _prepared: WeakSet[Any] = WeakSet()
 _is_in_task: ContextVar[bool] = ContextVar("tocsin_is_in_task", default=False)
@@ -45,6 +47,7 @@ class Step(Recording):
         self.task = task
         self.is_last = False  # no task of a chain receives its result
         self.is_replaced = False
+        self.is_complete = False  # Celery has decided all that follows the task
 
 
 def _is_step(request: Any) -> bool:
@@ -64,6 +67,7 @@ def prepare(task: Any) -> None:
     task.on_replace = partial(_replace, task, task.on_replace)
     task.add_to_chord = partial(_add_to_chord, task.add_to_chord)
     task.retry = partial(_retry, task, task.retry)
+    outages.install(task)
     backend = type(task.backend)
     install_in_backend(task.backend)
     replace_method(backend, "mark_as_done", _mark_as_done)
@@ -79,7 +83,15 @@ def add_tasks(app: Any) -> list[Any]:
         RESULT_TASK: _read_result,
         ERRBACK_TASK: _call_errbacks,
     }
-    options = {"bind": True, "shared": False, "ignore_result": True, "lazy": False}
+    # Not the app's base class, which may add arguments or take locks.
+    options = {
+        "base": Task,
+        "bind": True,
+        "shared": False,
+        "ignore_result": True,
+        "max_retries": None,
+        "lazy": False,
+    }
     return [app.task(name=name, **options)(function) for name, function in functions.items()]
 
 
@@ -117,7 +129,7 @@ def _retry(task: Any, retry: Callable[..., Any], /, *args: Any, **options: Any) 
     try:
         return retry(*args, **options)
     except Exception as error:  # without retries left, Celery raises the task's own exception
-        if not isinstance(error, Retry) and (attempt := attempt_of(task.request)):
+        if not isinstance(error, (Retry, Reject)) and (attempt := attempt_of(task.request)):
             attempt.has_used_retries = True
         raise
 
@@ -153,7 +165,9 @@ def _mark_as_done(
     try:
         if step.is_last:
             step.result = _packed_result(step.task, result)
-        return original(backend, task_id, result, *args, **options)
+        original(backend, task_id, result, *args, **options)
+        step.is_complete = True
+        return None
     finally:
         step.is_on = False
 
@@ -228,7 +242,10 @@ def _continue_chord(task: Any, body: Payload, parts: list[dict[str, Any]], nesti
 
 def _read_result(_task: Any, *_: Any, **__: Any) -> Any:
     """Return the stored result of the task whose message this one has."""
-    stored = _task.backend.get_task_meta(_task.request.id, cache=False)
+    try:
+        stored = _task.backend.get_task_meta(_task.request.id, cache=False)
+    except Exception as error:  # of any backend's driver
+        raise _task.retry(exc=error, countdown=_BACKEND_PAUSE) from error
     if stored["status"] != states.SUCCESS:
         raise LookupError("the task has succeeded, but the result backend no longer has its result")
     return stored["result"]

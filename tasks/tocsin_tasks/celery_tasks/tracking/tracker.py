@@ -19,7 +19,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 from uuid import uuid4
@@ -136,7 +136,7 @@ class Tracker:
         request.request_dict[_RECEIPT_KEY] = (attempt.holder, attempt.has_lease, folder)
         if attempt.facts:
             has_lease = is_prefork and is_repeatable and attempt.is_step
-            self._heartbeats.add(attempt, request, has_lease_while_waiting=has_lease)
+            self._heartbeats.add(attempt, request, sender, has_lease_while_waiting=has_lease)
 
     def published(self, headers: Any = None, body: Any = None, **_: Any) -> None:
         """Pass the attempt on to the message of a retry, or of a replacement."""
@@ -197,7 +197,10 @@ class Tracker:
         elif state == states.IGNORED and not attempt.is_continued:
             error = "the task raised Ignore, so it has no result"
             self._report_outcome(attempt, outcomes.of_state(attempt, state, error))
-        elif state == states.SUCCESS and attempt.is_awaited:  # the result backend may be down
+        elif state == states.SUCCESS and attempt.is_awaited:  # a handler such as `on_success` has raised
+            if getattr(recording.current.get(), "is_complete", True):
+                self.succeeded(sender, retval)
+                return
             error = f"the task has returned, but Celery has then raised {sys.exc_info()[1]!r}"
             self._report_outcome(attempt, outcomes.failure(error, retry=False))
 
@@ -222,21 +225,25 @@ def _traced_attempt(task_id: Any) -> Attempt | None:
 def _discard(task: Any, request: Any, *, is_revoked: bool) -> Any:
     """Drop a task before it begins, and return what Celery's tracer returns for an ignored one."""
     logger.info("task_discarded task=%s id=%s: its run no longer waits for it", task.name, request.id)
-    try:
-        is_running_elsewhere = task.backend.get_state(request.id) not in (states.PENDING, states.RETRY)
-    except NotImplementedError:  # no result backend
-        is_running_elsewhere = False
-    if is_revoked and not is_running_elsewhere:
-        task.backend.mark_as_revoked(
-            request.id, "revoked", request=request, store_result=not task.ignore_result
-        )
-        signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
+    if is_revoked:
+        # Celery would report an error of the result backend as a failure of the task.
+        with suppress(Exception):
+            _revoke(task, request)
     try:
         raise Ignore
     except Ignore as error:
         return trace.trace_ok_t(
             trace.ExceptionInfo(internal=True), trace.TraceInfo(states.IGNORED, error), None, None
         )
+
+
+def _revoke(task: Any, request: Any) -> None:
+    """Mark a task as revoked, unless another copy has begun."""
+    with suppress(NotImplementedError):  # no result backend
+        if task.backend.get_state(request.id) not in (states.PENDING, states.RETRY):
+            return
+    task.backend.mark_as_revoked(request.id, "revoked", request=request, store_result=not task.ignore_result)
+    signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
 
 
 def _mentions(value: Any, task_id: str) -> bool:

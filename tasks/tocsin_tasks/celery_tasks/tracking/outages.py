@@ -1,0 +1,55 @@
+"""Outages of the broker and of the result backend, which are not failures of the task that a run waits for."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from celery.exceptions import Reject, SoftTimeLimitExceeded
+from kombu.exceptions import EncodeError, OperationalError
+
+from .headers import current_attempt
+from .recording import replace_method
+from .reporter import RETRY_SECONDS
+from .reports import RETRY_PAUSE
+
+logger = logging.getLogger(__package__)
+
+
+def install(task: Any) -> None:
+    """Wrap the methods in which a task meets an outage."""
+    for name in ("store_result", "on_task_call"):
+        replace_method(type(task.backend), name, _ignoring_backend_errors)
+    task.retry = partial(_retry_until_published, task.retry)
+
+
+def _ignoring_backend_errors(original: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    """Call the result backend. The report of the task's outcome does not depend on it."""
+    if (attempt := current_attempt.get()) is None:
+        return original(*args, **options)
+    try:
+        return original(*args, **options)
+    except (EncodeError, SoftTimeLimitExceeded):
+        raise
+    except Exception as error:  # of any backend's driver
+        logger.warning("result_backend_failed id=%s error=%r: the task continues", attempt.task_id, error)
+        return None
+
+
+def _retry_until_published(retry: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    """Call `Task.retry`, which rejects the task if the message of the retry cannot be published."""
+    if (attempt := current_attempt.get()) is None:
+        return retry(*args, **options)
+    began = time.monotonic()
+    while True:
+        try:
+            return retry(*args, **options)
+        except Reject as rejection:
+            cause = rejection.reason
+        if not isinstance(cause, OperationalError) or time.monotonic() - began > RETRY_SECONDS:
+            raise cause  # unlike a rejection, an exception leaves the task to the retry policy
+        logger.warning("retry_not_published id=%s error=%r: it is repeated", attempt.task_id, cause)
+        time.sleep(RETRY_PAUSE)
