@@ -243,15 +243,17 @@ def make_app(broker: str, redis_url: str) -> Celery:
 class Generator:
     """Source of one canvas. Two generators with the same seed differ only in `case`, the key of the records."""
 
-    def __init__(self, app: Celery, seed: int, case: str) -> None:
+    def __init__(self, app: Celery, seed: int, case: str, *, has_ordinary_tasks: bool = True) -> None:
+        """Ordinary tasks are those that a task sends with `delay`, which are not durable."""
         self._app, self._random, self._case = app, random.Random(seed), case
+        self._first_task = "notify" if has_ordinary_tasks else "echo"
 
     def canvas(self):
         """Return the canvas, and set the context in which it is to be started."""
         TENANT.set(self._random.choice(("public", "globex")))
         REGION.set(self._random.choice(("eu", "us")))
         if self._random.random() < 0.1:
-            first, second, third = (self._signature(name) for name in ("notify", "echo", "grow"))
+            first, second, third = (self._signature(name) for name in (self._first_task, "echo", "grow"))
             return self._random.choice(
                 (first | second.set(immutable=True), chord([third], second, app=self._app))
             )

@@ -38,14 +38,15 @@ class Shop:
         consumer._pubsub = None
 
     @contextmanager
-    def celery_worker(self, options="-c 3", queues=QUEUES, **env):
-        command = f"-m celery -A canvas_shop worker -l INFO --without-mingle --without-gossip {options}"
+    def celery_worker(self, options="-c 3", queues=QUEUES, app="canvas_shop", *, waits=True, **env):
+        command = f"-m celery -A {app} worker -l INFO --without-mingle --without-gossip {options}"
         arguments = [*command.split(), "-Q", ",".join(queues), "-n", f"celery@{uuid4().hex[:8]}"]
         worker = self.platform.start(
             [sys.executable, *arguments], name="celery", C_FORCE_ROOT="1", **self.env | env
         )
         try:
-            worker.wait_for_line(r"celery@\S+ ready")
+            if waits:
+                worker.wait_for_line(r"celery@\S+ ready")
             yield worker
         except BaseException as error:
             error.add_note(worker.text()[-5000:])

@@ -196,6 +196,10 @@ class RabbitNode:
         finally:
             self._set_watermark(0.4)
 
+    def close_connections(self) -> None:
+        """Close the connections of all clients."""
+        self._evaluate('rabbit_networking:close_all_connections("test"), ok')
+
     def _set_watermark(self, share: float) -> None:
         # The second call returns when the alarm has been raised or cleared.
         self._evaluate(

@@ -32,6 +32,7 @@ class Relay:
         self.swallow_answers = False
         self.delay = 0.0  # seconds by which each chunk of a response is delayed
         self.trap: bytes | None = None  # the next request with these bytes is forwarded, its response lost
+        self.barrier: bytes | None = None  # the next request with these bytes closes its connection instead
         self.swallowed = threading.Event()  # set whenever data is discarded
         threading.Thread(target=self._accept, name="relay", daemon=True).start()
 
@@ -58,7 +59,7 @@ class Relay:
         """Resume normal forwarding. After swallowing, close all connections, because their streams lack data."""
         was_dropping = self.swallow_requests or self.swallow_answers
         self.swallow_requests = self.swallow_answers = False
-        self.delay, self.trap = 0.0, None
+        self.delay, self.trap, self.barrier = 0.0, None, None
         if was_dropping:
             self.cut()
 
@@ -101,6 +102,10 @@ class Relay:
                     continue
                 if answers and self.delay:
                     time.sleep(self.delay)
+                if not answers and self.barrier is not None and self.barrier in data:
+                    self.barrier = None
+                    self.swallowed.set()
+                    break
                 if not answers and self.trap is not None and self.trap in data:
                     self.trap = None
                     self.swallowed.set()
