@@ -226,7 +226,9 @@ class Judge:
         if not response["causes"]:
             self._report("untrue_why", f"{run} waits for {causes}, but why has no cause")
         codes = [cause["code"] for cause in response["causes"]]
-        if codes == ["queued"] and self._just_queued is not run:
+        # A run that has just got its permit may be on its way from a full worker to another one.
+        is_in_transit = codes == ["queued"] or (codes == ["workers_full"] and "slots" not in causes)
+        if is_in_transit and self._just_queued is not run:
             self._just_queued = run
             return
         self._just_queued = None
