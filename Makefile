@@ -15,6 +15,8 @@ CHAOS := PYTHONPATH=ops $(BIN)/python -m chaos
 CHAOS_OPTIONS = $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(FAULTS),--faults $(FAULTS)) \
   $(if $(SECONDS),--seconds $(SECONDS)) $(if $(OUTAGE),--outage $(OUTAGE))
 CHECKED_TESTS := tests/conftest.py tests/support tests/guards
+CELERY_TESTS := tests/beatshard/celery_beat tests/beatshard/delayed/test_celery_behaviour.py tests/e2e/test_tracking.py \
+  $(wildcard tests/e2e/test_*canvas*.py tests/e2e/test_celery_*.py) tests/platform/workflows/test_canvas.py
 
 # The tests start hundreds of processes: what one has compiled serves the next.
 unexport PYTHONDONTWRITEBYTECODE
@@ -22,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
-.PHONY: help dev install check constraints docs site test test-slow test-image test-long release-check search root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean offline-images compose-test cluster-test
+.PHONY: help dev install check constraints docs site test test-slow test-celery test-image test-long release-check search root lint format types services bench image fuzz chaos chaos-mutants failover zone-loss clean offline-images compose-test cluster-test
 
 help: ## List the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -37,6 +39,9 @@ test: services install lint ## Unpack missing servers, and test every feature on
 
 test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, the image, random sequences, further cases
 	@$(PYTEST) -n $(or $(TEST_WORKERS),4) -m "slow and not long" $(PYTEST_ARGS)
+
+test-celery: services install ## The tests of beat and of the hook on Celery 5.6, which CI adds; the other targets use 5.7
+	@$(BIN)/python -m tests.support.older_celery --no-loadscope-reorder -n $(or $(TEST_WORKERS),4) -m "not long" $(CELERY_TESTS) $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)

@@ -15,6 +15,7 @@ from uuid import UUID
 import redis
 from celery import Celery, Task, chain, chord, group, signals
 from celery.exceptions import Ignore, Reject
+from celery.result import EagerResult
 from kombu.serialization import register
 
 import monitors
@@ -48,6 +49,13 @@ class RegionalTask(Task):
             return self.run(*args, **kwargs)
         finally:
             REGION.reset(token)
+
+
+class LockedTask(Task):
+    """Base class that sends nothing, as celery-once does while its lock is held."""
+
+    def apply_async(self, *args, **options):
+        return EagerResult(None, None, "REJECTED")
 
 
 VARIANTS = {
@@ -195,6 +203,16 @@ def make_app(broker: str, redis_url: str) -> Celery:
         if stops:
             self.request.chain = None
         return "done"
+
+    def gated_late_ack(self, *, case):
+        return gated(case=case)
+
+    task(gated_late_ack, acks_late=True)
+
+    def locked(self, *args, case):
+        record(self, case)
+
+    task(locked, base=LockedTask)
 
     @task
     def hold_gil(self, *, case):

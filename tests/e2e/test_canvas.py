@@ -82,6 +82,20 @@ def test_tasks_can_stop_their_chain_and_pass_on_their_headers(shop):
 
 
 @pytest.mark.slow
+def test_canvas_with_a_skipped_task_fails_unless_that_is_a_callback(shop):
+    shop.worker(**APP)
+    echo, locked = (shop.tasks[name].si(1, case="skipped") for name in ("echo", "locked"))
+    for canvas in (
+        echo.clone() | locked.clone() | echo.clone(),
+        locked.clone(),
+        chord([echo.clone(), locked.clone()], echo.clone(), app=shop.app),
+    ):
+        with pytest.raises(WorkflowFailedError, match="locked failed: the task was not sent"):
+            shop.start(canvas).result(PATIENCE)
+    assert shop.start(echo.clone().set(link=locked)).result(PATIENCE) == 1
+
+
+@pytest.mark.slow
 def test_frozen_id_of_a_chord_has_its_result(shop):
     shop.worker(**APP)
     echo = shop.tasks["echo"].s(case="frozen")
@@ -109,9 +123,10 @@ def test_own_retries_are_multiplied_only_on_request(shop):
     requested = shop.start(task.s(case="requested"), retry_policy=no_backoff, max_attempts=3)
     job = shop.start_job("insist", "job", retryPolicy=no_backoff)
     job_with_attempts = shop.start_job("insist", "two", retryPolicy=no_backoff | {"maxAttempts": 2})
-    for run_id in (default.run_id, requested.run_id, job, job_with_attempts):
+    job_with_three = shop.start_job("insist", "three", retryPolicy=no_backoff | {"maxAttempts": 3})
+    for run_id in (default.run_id, requested.run_id, job, job_with_attempts, job_with_three):
         assert "DeclinedError" in shop.platform.wait_for_end(run_id)["error"]
-    assert shop.counts("default", "requested", "job", "two") == [3, 9, 3, 6]
+    assert shop.counts("default", "requested", "job", "two", "three") == [3, 9, 3, 6, 9]
 
 
 @pytest.mark.slow

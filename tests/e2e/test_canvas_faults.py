@@ -9,9 +9,8 @@ import pytest
 
 from tests.e2e.canvas_faults import FAULTS, FaultyShop
 from tests.e2e.celery_shop import Shop
-from tests.support import previous
+from tests.support import older_celery, previous
 from tests.support.paths import APPS
-from tests.support.tools import celery_5_6
 
 pytestmark = pytest.mark.slow
 CANVASES = 20  # in a round
@@ -48,7 +47,7 @@ def test_further_canvases_survive_their_faults(open_shop, broker, search_seed):
 @pytest.mark.long
 @pytest.mark.parametrize("violation", ["other_outcome", "stranded"])
 def test_rounds_find_the_faults_of_release_0_6(open_shop, violation):
-    path = f"{previous.unpack('a7d4fa77')['PYTHONPATH']}:{celery_5_6()}:{APPS}"
+    path = f"{previous.unpack('a7d4fa77')['PYTHONPATH']}:{older_celery.packages()}:{APPS}"
     shop = open_shop("redis", PYTHONPATH=path)
     for seed in range(30):
         violations = shop.play_round(seed, CANVASES, faults_of(seed), patience=60)

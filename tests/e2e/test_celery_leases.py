@@ -119,6 +119,27 @@ def test_slow_tasks_fail_without_a_copy(shop, pool):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_redelivered_task_runs_only_after_its_first_copy_has_died(shop, pool):
+    shop.worker(**APP)
+    with shop.celery_worker(f"-c 2 -P {pool}"):
+        run = shop.start(shop.tasks["gated_late_ack"].s(case="copies"), max_attempts=1)
+        wait_for_runs(shop, 1, "begun_attempt = 1")
+        eventually(lambda: shop.counts("copies") == [1])
+    with shop.celery_worker(f"-c 2 -P {pool}") as worker:
+        if shop.platform.broker_url.startswith("redis"):
+            with shop.app.connection_for_write(transport_options={"visibility_timeout": 0}) as connection:
+                connection.default_channel.qos.restore_visible(interval=1)
+        worker.wait_for_line("task_discarded")
+        assert shop.counts("copies") == [1]
+        shop.open_gates("copies")
+        shop.platform.database.execute(
+            "UPDATE runs SET lease_expires_at = now() WHERE suspension = 'callback'"
+        )
+        assert (run.result(PATIENCE), shop.counts("copies")) == ("done", [2])
+
+
+@pytest.mark.slow
 def test_outage_of_the_api_ends_no_lease(shop, gateway):
     with shop.celery_worker("-c 2"):
         step = shop.start(gated_chain(shop, "step"), max_attempts=1)

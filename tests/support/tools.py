@@ -42,9 +42,3 @@ def install_track(directory: Path) -> Path:
     """Install tocsin-track alone into a directory for PYTHONPATH, and return the directory."""
     install_packages(directory, "--no-deps", "--reinstall", ROOT / "track")
     return directory
-
-
-def celery_5_6() -> Path:
-    """Return a directory for PYTHONPATH with the Celery that most apps use. The environment has the newest one."""
-    packages = "--no-deps", "celery==5.6.3", "kombu==5.6.*", "redis<6.5"
-    return cached("celery-5.6", lambda directory: install_packages(directory, *packages))

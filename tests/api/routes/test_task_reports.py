@@ -77,6 +77,25 @@ def test_second_delivery_begins_only_after_the_lease(api: Api, database_url):
     assert verdicts(api, task, second, state("running")) == ["accepted", "duplicate"]
 
 
+def test_second_delivery_gives_a_lease_to_a_task_without_one(api: Api):
+    task, heartbeat = sent_task(api), state("running", hasLease=False)
+    first, second = (state("starting", holder=holder, hasLease=False) for holder in "ab")
+    assert verdicts(api, task, first, second, heartbeat) == ["accepted", "duplicate", "accepted"]
+    assert lease_minutes(api) == 10
+
+
+def test_second_delivery_begins_after_the_heartbeats_of_a_task_without_a_lease(api: Api):
+    task = sent_task(api)
+    verdicts(api, task, state("starting", hasLease=False))
+    api.db.execute("UPDATE runs SET delivery = delivery || jsonb_build_object('aliveUntil', now())")
+    assert verdicts(api, task, state("starting", holder="b", hasLease=False)) == ["accepted"]
+
+
+def test_second_delivery_does_not_begin_after_the_retry_of_the_first(api: Api):
+    reports = state("starting"), state("received", holder="b", sequence=1), state("starting", holder="c")
+    assert verdicts(api, sent_task(api), *reports) == ["accepted", "accepted", "duplicate"]
+
+
 @pytest.mark.parametrize(("report", "status"), [(state("running"), "running"), (SUCCESS, "succeeded")])
 def test_report_takes_back_the_last_attempt_after_its_lease(api: Api, database_url, report, status):
     task = sent_task(api, retryPolicy={"maxAttempts": 1})

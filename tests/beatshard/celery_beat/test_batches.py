@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from threading import Event
 from uuid import uuid4
 
 import pytest
 import redis
 from celery import Celery, Task
-from kombu import Exchange, Queue
+from kombu import Connection, Exchange, Queue
 
 from tests.beatshard.celery_beat.sending import due_run, received, results_of, runner_of
 from tests.support.patience import PATIENCE
+from tocsin.config import topology
 from tocsin.store.attempts.records import Ending
 from tocsin_tasks.celery_tasks import batches
 from tocsin_tasks.celery_tasks.producers import PipelinedProducer
@@ -72,3 +74,27 @@ def test_earlier_tasks_succeed_while_the_app_blocks(app):
     runs = [due_run(entry) for entry in ("tick", "tick", "tick", "bad")]
     results = results_of(runner_of(app), runs, on_end=lambda run: run is runs[2] and first_three_ended.set())
     assert ([result.ending for result in results], len(received(app))) == ([Ending.SUCCEEDED] * 4, 4)
+
+
+@pytest.mark.parametrize("app", ["rabbitmq_vhost"], indirect=True)
+@pytest.mark.parametrize(
+    "options",
+    [{"headers": {"tenant": uuid4()}}, {"headers": {"CC": "not a list"}}, {"user_id": "another user"}],
+)
+def test_message_that_can_never_pass_is_not_retried(app, options):
+    app.conf.beat_schedule["bad"]["options"] = options
+    runs = [due_run(entry) for entry in ("tick", "tick", "bad", "tick")]
+    endings = [result.ending for result in results_of(runner_of(app), runs)]
+    assert endings == [Ending.SUCCEEDED, Ending.SUCCEEDED, Ending.FAILED, Ending.SUCCEEDED]
+    assert len(received(app)) == 3
+
+
+def test_probe_publishes_nothing(rabbitmq_vhost):
+    with Connection(rabbitmq_vhost) as connection:
+        channel = topology.probe_channel(connection)
+        channel._basic_publish = partial(channel._basic_publish, mandatory=True)
+        returned = []
+        channel.events["basic_return"].add(lambda *message: returned.append(message))
+        topology.check_no_alarm(channel)
+        channel.tx_commit()
+    assert returned == []

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -65,3 +66,21 @@ def test_jobs_of_a_former_name_are_named_also_if_no_entry_has_their_names(databa
     synchronize(shards, "default", "old", [entry("beat.a", "old")])
     with pytest.raises(ConflictError, match=r"'old' already has jobs named beat\.a;"):
         synchronize(shards, "default", "new", [entry("beat.other", "new")])
+
+
+def test_many_jobs_are_created_together_and_count_from_the_start(database_url: str) -> None:
+    shards, started_at = (
+        parse_shards(database_url),
+        datetime.now(UTC).replace(microsecond=0) - timedelta(seconds=30),
+    )
+    entries = {f"tenant-{number}": {"task": "proj.note", "schedule": 10} for number in range(1200)}
+    documents, _ = jobs_of(entries, app="shop", zone="UTC", now=started_at)
+    with ThreadPoolExecutor(2) as beats:
+        results = list(
+            beats.map(lambda _: synchronize(shards, "default", "shop", documents, since=started_at), range(2))
+        )
+    assert [sum(result.created for result in results), sum(result.kept for result in results)] == [1200, 1200]
+    with connect(database_url) as conn:
+        assert conn.execute("SELECT count(DISTINCT xmin::text) FROM jobs").fetchone() == (3,)
+        first_times = conn.execute("SELECT DISTINCT scheduled_at FROM triggers").fetchall()
+    assert first_times == [(started_at + timedelta(seconds=10),)]
