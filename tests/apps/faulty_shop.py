@@ -12,6 +12,8 @@ app.conf.update(
     result_backend=os.environ["CANVAS_BACKEND"],
     result_backend_transport_options={"retry_policy": {"max_retries": 1}},
     task_send_sent_event=True,
+    # After a reconnection, a pool thread would raise the prefetch count on the main thread's channel, which then hangs.
+    worker_enable_prefetch_count_reduction=False,
 )
 store = app.store
 
