@@ -26,7 +26,7 @@ from tocsin.config import topology
 from tocsin.embedded import EmbeddedBroker
 
 _HERE = Path(__file__).parent
-_START, _START_PER_ENTRY = 15, 0.01  # seconds in which a scheduler stores its entries
+_START, _START_PER_ENTRY = 15, 0.005  # seconds in which a scheduler stores its entries
 _PATIENCE = 900  # seconds
 
 
@@ -93,11 +93,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--entries", type=int, default=2000)
     parser.add_argument(
-        "--rounds", type=int, default=1, help="of RedBeat and tocsin; the other cases have one"
+        "--rounds", type=int, default=1, help="of RedBeat and tocsin; the slow schedulers have one"
     )
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES))
     options = parser.parse_args()
-    repeated = [name for name in ("RedBeat", "tocsin") if name in options.cases]
+    repeated = [name for name in CASES if name in options.cases and name.startswith(("RedBeat", "tocsin"))]
     seconds: dict[str, float] = {}
     with stand.servers() as servers:
         report.write([Figure(figure="entries", value=options.entries, unit="")])

@@ -135,7 +135,7 @@ The benchmarks use tocsin as you do: through the command line, the REST API and 
 
 The benchmarks ran on virtual machines whose speed differs by a factor of about two, so trust ratios more than absolute figures.
 Both sides of a ratio are measured in the same benchmark.
-The figures for workflows, for the burst of {jobs} jobs, and for tocsin's beat and RedBeat on Redis are medians of {rounds} measurements. {others}
+The figures for workflows, for the burst of {jobs} jobs, and for tocsin's beat and RedBeat are medians of {rounds} measurements. {others}
 
 `make bench ARGS=--main` installs the servers and measures for about 40 minutes. The command writes this page,
 [Capacity planning](capacity.md) and [the list of all figures](../internals/benchmarks.md). It also measures Temporal if `temporal` is on the PATH.

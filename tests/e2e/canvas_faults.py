@@ -30,6 +30,7 @@ IDLE_SECONDS = 3  # without a new execution, after which the time of the awaited
 _PASS_TIME = (
     "UPDATE runs SET lease_expires_at = now() WHERE suspension = 'callback' AND lease_expires_at > now()"
 )
+_LAST_ERRORS = "SELECT error FROM attempts ORDER BY started_at DESC LIMIT 5"
 _LIVE = "SELECT FROM runs WHERE finished_at IS NULL LIMIT 1"
 
 
@@ -234,7 +235,8 @@ class FaultyShop:
             retried = set(self._store.hkeys("publications"))
             repeated = {execution for execution in repeated if execution.split()[0] not in retried}
         if repeated:
-            violations["repeated"] = str(repeated)
+            errors = self._shop.platform.database.execute(_LAST_ERRORS).fetchall()
+            violations["repeated"] = f"{repeated}; the last errors are {errors}"
         return violations
 
 

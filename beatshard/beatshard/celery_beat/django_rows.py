@@ -9,6 +9,7 @@ as django-celery-beat does. Weakness: with USE_TZ=False, `last_run_at` is ambigu
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, tzinfo
@@ -144,9 +145,14 @@ def count_runs(runs: Sequence[tuple[Row, datetime, int]]) -> int:
     """Write the newest run, as stored, and the number of new runs; return how many rows were changed."""
     changed = 0
     for batch in _slices(runs, _WRITES):
+        keys: dict[tuple[datetime | None, datetime, int], list[int]] = defaultdict(
+            list
+        )  # rows with the same times
+        for row, last, count in batch:
+            keys[row.last_run_at, last, count].append(row.pk)
         with transaction.atomic(using=router.db_for_write(PeriodicTask)):
-            for row, last, count in batch:
-                unchanged = _table().filter(pk=row.pk, enabled=True, last_run_at=row.last_run_at)
+            for (before, last, count), pks in keys.items():
+                unchanged = _table().filter(pk__in=pks, enabled=True, last_run_at=before)
                 changed += unchanged.update(last_run_at=last, total_run_count=F("total_run_count") + count)
     return changed
 

@@ -12,9 +12,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import nullcontext
 from itertools import takewhile
+from types import SimpleNamespace
 from typing import Any
 
-from amqp.exceptions import FrameSyntaxError, MessageNacked
+from amqp import spec
+from amqp.exceptions import FrameSyntaxError, MessageNacked, RecoverableConnectionError
+from amqp.method_framing import frame_writer
+from amqp.serialization import dumps
 from kombu.exceptions import EncodeError
 
 from tocsin.config import topology
@@ -23,6 +27,7 @@ OnError = Callable[[BaseException], None]
 # RabbitMQ closes the channel of a message over one of its limits, so such a message is confirmed alone.
 LARGE_BODY = 65_536  # bytes
 LONG_EXPIRATION = 365 * 86_400_000  # milliseconds
+_METHOD_FRAME = 1
 
 
 class Pipeline:
@@ -43,13 +48,15 @@ class Pipeline:
 
 
 class AmqpPipeline(Pipeline):
-    """Pipeline that writes each message immediately, and reads RabbitMQ's confirms later."""
+    """Pipeline that collects py-amqp's frames, writes them together, and then reads RabbitMQ's confirms."""
 
     def __init__(self, channel: Any) -> None:
         super().__init__(channel)
         self._tag = 0
         self._unconfirmed: dict[int, OnError] = {}  # by delivery tag
-        self._write, channel.basic_publish = channel.basic_publish, self._publish
+        self._frames = bytearray()
+        self._add_frames = frame_writer(channel.connection, SimpleNamespace(write=self._frames.extend))
+        channel.basic_publish = self._publish
         self._probe_channel = topology.probe_channel(channel.connection)
         channel.connection.on_blocked = topology.raise_blocked
         channel.events["basic_ack"].add(self._remove)
@@ -60,23 +67,33 @@ class AmqpPipeline(Pipeline):
         topology.check_no_alarm(self._probe_channel)
 
     def confirm(self) -> None:
+        if self._frames:
+            frames = bytes(self._frames)
+            self._frames.clear()
+            self.channel.connection.transport.write(frames)
         while self._unconfirmed:
             self.channel.connection.drain_events()
 
     def abandon(self, error: BaseException) -> None:
         unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        self._frames.clear()
         if (connection := self.channel.connection) is not None:
             connection.collect()  # not closed properly, because a blocked broker would not respond
         for on_error in unconfirmed.values():
             on_error(error)
 
-    def _publish(self, message: Any, **options: Any) -> None:
+    def _publish(
+        self, message: Any, exchange: str, routing_key: str, mandatory: bool, immediate: bool, **_: Any
+    ) -> None:
+        if self.channel.connection is None:
+            raise RecoverableConnectionError("the connection is closed")
         expiration = int(message.properties.get("expiration") or 0)
         if is_alone := len(message.body) > LARGE_BODY or not 0 <= expiration <= LONG_EXPIRATION:
             self.confirm()
         try:
-            self._write(message, **options)
-        except FrameSyntaxError as error:  # py-amqp has written nothing
+            arguments = dumps("Bssbb", (0, exchange, routing_key, mandatory, immediate))
+            self._add_frames(_METHOD_FRAME, self.channel.channel_id, spec.Basic.Publish, arguments, message)
+        except FrameSyntaxError as error:
             raise EncodeError(str(error)) from error
         self._tag += 1
         self._unconfirmed[self._tag] = self.on_error

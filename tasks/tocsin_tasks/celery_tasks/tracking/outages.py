@@ -21,7 +21,7 @@ logger = logging.getLogger(__package__)
 
 def install(task: Any) -> None:
     """Wrap the methods in which a task meets an outage."""
-    for name in ("store_result", "on_task_call"):
+    for name in ("store_result", "on_task_call", "add_pending_result"):
         replace_method(type(task.backend), name, _ignoring_backend_errors)
     task.retry = partial(_retry_until_published, task.retry)
 
