@@ -91,7 +91,8 @@ def grant_next(
     granted = grant(waiting, *_usage(conn, namespace, (), most, per_minute))
     if granted:
         rated = [per_minute is not None or run.per_minute is not None for run in granted]
-        conn.execute(sql.GRANT, {**_arguments(granted), "home": home_partition, "rated": array(rated)})
+        flags = {"rated": array(rated), "retries": array([run.has_permit for run in granted])}
+        conn.execute(sql.GRANT, {**_arguments(granted), "home": home_partition, **flags})
     return [run.key for run in granted]
 
 

@@ -166,15 +166,18 @@ FROM permits WHERE partition_id = %s AND starts_with(gate, %s) GROUP BY gate
 """
 
 # A retry has its permit, and a run that needs one again may have its ended one. A rate counts each of these starts.
+# After an edit of the key, a retry gets a new permit, without the first start that the team's rate has counted.
 GRANT = f"""
-INSERT INTO permits (partition_id, gate, job_id, scheduled_at, ticket, rated, started_at)
-SELECT %(home)s, *, CASE WHEN rated THEN 'infinity'::timestamptz END
+INSERT INTO permits (partition_id, gate, job_id, scheduled_at, ticket, rated, started_at, retried_at)
+SELECT %(home)s, limit_key, job_id, scheduled_at, ticket, rated,
+       CASE WHEN rated AND is_retry THEN '-infinity'::timestamptz WHEN rated THEN 'infinity' END,
+       CASE WHEN rated AND is_retry THEN 'infinity'::timestamptz END
 FROM unnest(%(limit_keys)s::text[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(tickets)s::int8[],
-            %(rated)s::bool[]) AS k (limit_key, job_id, scheduled_at, ticket, rated)
+            %(rated)s::bool[], %(retries)s::bool[]) AS k (limit_key, job_id, scheduled_at, ticket, rated, is_retry)
 ON CONFLICT (partition_id, gate, job_id, scheduled_at) DO UPDATE
 SET ended = false, rated = permits.rated OR excluded.rated, ticket = excluded.ticket,
     granted_at = CASE WHEN permits.ended THEN clock_timestamp() ELSE permits.granted_at END,
     started_at = CASE WHEN permits.ended THEN excluded.started_at ELSE permits.started_at END,
-    retried_at = CASE WHEN NOT permits.ended THEN excluded.started_at END,
+    retried_at = coalesce(excluded.retried_at, CASE WHEN NOT permits.ended THEN excluded.started_at END),
     other_starts = array_remove({_RECENT_RETRIES} || CASE WHEN permits.ended THEN {_RECENT_FIRST} END, 'infinity')
 """
