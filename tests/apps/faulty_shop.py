@@ -43,6 +43,5 @@ def end(task, **_):
 
 @signals.before_task_publish.connect(weak=False)
 def publish(headers, **_):
-    """Release a task that tries to publish its retry for the second time: it waits for the end of the outage."""
-    if headers["retries"] and store.hincrby("publications", headers["id"]) > 1:
-        store.srem("held", headers["id"])
+    if headers["retries"]:
+        store.sadd("retried", headers["id"])

@@ -107,13 +107,13 @@ class FaultyShop:
             self._restart_worker()
         expected = self._outcomes(self._start(seeds, "calm"), PATIENCE)
         assert None not in expected.values()
-        self._store.delete("executions", "concurrent", "publications")
+        self._store.delete("executions", "concurrent", "retried")
         self._lost_executions, self._faults = set(), faults
         self._store.set("hold", 1)
         self._runs = self._start(seeds, "faulty")
         for fault in faults:
             self._store.set("hold", 1)
-            self._wait(lambda: self._store.scard("held") == SLOTS, or_when_idle=True)
+            self._wait(lambda: self._store.scard("held") == SLOTS)
             with getattr(self, f"_{fault}")():
                 self._store.delete("hold")
                 self._wait(lambda: not self._store.scard("held"))
@@ -140,12 +140,12 @@ class FaultyShop:
         def has_ended():
             return not database.execute(_LIVE).rowcount
 
-        while not self._wait(has_ended, or_when_idle=True) and time.monotonic() < deadline:
+        while not self._wait(has_ended) and time.monotonic() < deadline:
             database.execute(_PASS_TIME)
         return {seed: _outcome(self._shop.client.workflow(run.run_id)) for seed, run in runs.items()}
 
-    def _wait(self, condition, *, or_when_idle: bool = False) -> bool:
-        """Keep a worker running, and return whether the condition was met."""
+    def _wait(self, condition) -> bool:
+        """Keep a worker running until the condition is met or no task begins; return whether it was met."""
         executions, changed_at = None, time.monotonic()
 
         def has_waited():
@@ -154,7 +154,7 @@ class FaultyShop:
                 self._restart_worker(waits=False)
             if (current := sum(map(int, self._store.hvals("executions")))) != executions:
                 executions, changed_at = current, time.monotonic()
-            return condition() or (or_when_idle and time.monotonic() - changed_at > IDLE_SECONDS)
+            return condition() or time.monotonic() - changed_at > IDLE_SECONDS
 
         eventually(has_waited, interval=0.1)
         return bool(condition())
@@ -232,7 +232,7 @@ class FaultyShop:
             execution for execution, count in executions.items() if int(count) > 1
         } - self._lost_executions
         if "broker_loss" in self._faults:  # a task begins again if the message of its retry is lost
-            retried = set(self._store.hkeys("publications"))
+            retried = self._store.smembers("retried")
             repeated = {execution for execution in repeated if execution.split()[0] not in retried}
         if repeated:
             errors = self._shop.platform.database.execute(_LAST_ERRORS).fetchall()
