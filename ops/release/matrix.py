@@ -34,10 +34,6 @@ ONLY_WITH_PINNED_VERSIONS = (
     "tests/api/openapi/test_specification.py::test_committed_documents_are_up_to_date",
     "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
 )
-# Celery 5.3.0, which this case is compared with, overlooks the last of several missed times.
-DEADLINE_TEST = (
-    "tests/beatshard/celery_beat/test_beat_settings.py::test_deadline_sends_the_tasks_that_celery_beat_sends[0-900-7800-",
-)
 # These tests need pydantic-ai, which excludes the oldest pydantic.
 AGENT_TESTS = (
     "tests/platform/workflows/test_agent_example.py",
@@ -61,7 +57,7 @@ MATRIX = {
     "oldest": Versions(
         ("python=3.11", "postgresql=14"),
         "--resolution=lowest-direct",
-        ONLY_WITH_PINNED_VERSIONS + DEADLINE_TEST + AGENT_TESTS,
+        ONLY_WITH_PINNED_VERSIONS + AGENT_TESTS,
     ),
     "newest": Versions(
         ("python=3.15", "postgresql=18", "rabbitmq-server=4"),

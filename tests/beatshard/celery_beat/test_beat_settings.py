@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
+import celery
 import pytest
 from celery import Celery
 from celery.app.defaults import DEFAULTS
@@ -66,7 +67,8 @@ def test_deadline_sends_the_tasks_that_celery_beat_sends(
     monkeypatch.setattr(clock, "now", lambda: now)
     with app_with(crontab(minute), deadline, redis_url) as app:
         stock = crontab(minute, app=app, nowfun=lambda: now)
-        assert stock.is_due(FIRST_MISSED - timedelta(seconds=1)).is_due == count
+        is_overlooked = celery.VERSION < (5, 7) and outage == 7800  # the last of several missed times
+        assert stock.is_due(FIRST_MISSED - timedelta(seconds=1)).is_due == (count and not is_overlooked)
         fields = document("tick", app.conf.beat_schedule["tick"], app="team", zone="UTC", now=now)
         job = parse_job(fields)
         assert job.schedule is not None
