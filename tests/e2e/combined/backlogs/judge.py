@@ -56,7 +56,7 @@ class Judge:
         self.counts: Counter[str] = Counter()
         self._waits: dict[Run, _Wait] = {}
         self._checked_calls = self._observed_calls = 0
-        self._just_queued: Run | None = None  # according to `why`, which is asked again in the next step
+        self._doubted_run: Run | None = None  # `why` is asked about it again in the next step
 
     def _report(self, kind: str, detail: str) -> None:
         self.violations.setdefault(kind, Violation(kind, self._history.now, detail))
@@ -214,9 +214,9 @@ class Judge:
         """Return a run whose causes have not changed for so long that the API must know them."""
         now = self._history.now
         runs = [run for run, wait in self._waits.items() if wait.causes and now - wait.causes_since >= GRACE]
-        if self._just_queued in runs:
-            return self._just_queued
-        self._just_queued = None
+        if self._doubted_run in runs:
+            return self._doubted_run
+        self._doubted_run = None
         return runs[int(now) * 7 % len(runs)] if runs else None
 
     def check_why(self, run: Run, response: Any) -> None:
@@ -225,19 +225,19 @@ class Judge:
         self.counts["why"] += 1
         if not response["causes"]:
             self._report("untrue_why", f"{run} waits for {causes}, but why has no cause")
-        codes = [cause["code"] for cause in response["causes"]]
-        # A run that has just got its permit may be on its way from a full worker to another one.
-        is_in_transit = codes == ["queued"] or (codes == ["workers_full"] and "slots" not in causes)
-        if is_in_transit and self._just_queued is not run:
-            self._just_queued = run
-            return
-        self._just_queued = None
-        for code in codes:
+        untrue_codes = [
+            cause["code"]
+            for cause in response["causes"]
             # With these two causes, runs keep moving between their queue and short delays.
-            if not causes & CONDITIONS_OF_CODES.get(code, set()) and not causes & {"host_down", "isolation"}:
-                self._report(
-                    f"untrue_why_{code}", f"{run} waits for {causes}, but why has {response['causes']}"
-                )
+            if not causes & (CONDITIONS_OF_CODES.get(cause["code"], set()) | {"host_down", "isolation"})
+        ]
+        # No target can see a run that has just got its permit and is on its way to a worker.
+        if untrue_codes and self._doubted_run is not run:
+            self._doubted_run = run
+            return
+        self._doubted_run = None
+        for code in untrue_codes:
+            self._report(f"untrue_why_{code}", f"{run} waits for {causes}, but why has {response['causes']}")
 
     def check_oldest_wait(self, seconds: float | None, tier: str, pool: str | None = None) -> None:
         """Check the oldest wait that is reported for a tier, in one pool or in all."""
