@@ -59,6 +59,10 @@ class Sender:
             if self._thread.is_alive():
                 self._thread.join(seconds)
 
+    def has_backlog(self) -> bool:
+        """Return whether many tasks wait to be sent."""
+        return self._beat is not None and any(window.is_full for window in list(self._beat.windows.values()))
+
     def liveness_problems(self) -> list[str]:
         """Return the faults that only a restart of the process repairs."""
         return app.liveness_problems() if (app := self._app) and not self._stopping.is_set() else []

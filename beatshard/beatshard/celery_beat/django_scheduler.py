@@ -56,6 +56,7 @@ class DjangoScheduler(Scheduler):
         self._copier: Any = None
         self._readings = deque([0.0], maxlen=_READS)  # seconds
         self._last_pass_due = False
+        self._passed_at = 0.0
         super().__init__(app, *args, **kwargs)
 
     def setup_schedule(self) -> None:
@@ -93,7 +94,11 @@ class DjangoScheduler(Scheduler):
             self._leave_roster()
 
     def _synchronize(self) -> None:
+        # A pass would slow the sending down, which reads the rows of its tasks itself.
+        if self._sender and self._sender.has_backlog() and monotonic() < self._passed_at + _MAX_PAUSE:
+            return
         self._pass(0 if self._copier else _START)
+        self._passed_at = monotonic()
         self._synchronize_at = monotonic() + min(max(_PAUSE, _SHARE * min(self._readings)), _MAX_PAUSE)
 
     def _pass(self, wait: float) -> None:

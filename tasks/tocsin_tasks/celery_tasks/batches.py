@@ -9,6 +9,7 @@ A task times out only while it waits. Once a thread has taken it, a further atte
 from __future__ import annotations
 
 import asyncio
+import operator
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -28,7 +29,7 @@ from tocsin_tasks.celery_tasks.producers import BrokerError, Check, InvalidMessa
 T = TypeVar("T")
 BATCH_SECONDS = 0.1  # after which a batch takes no further task
 BLOCKED_SECONDS = 0.25
-MAX_BATCH_TASKS = 50
+MAX_UNCONFIRMED = 50  # tasks, so that their results are stored while the next ones are sent
 
 
 @dataclass(slots=True, eq=False)
@@ -119,19 +120,22 @@ class Batches:
         self._idle_producers: LifoQueue[PipelinedProducer] = LifoQueue()
         self._lock = Lock()
 
-    async def send(self, job_name: str, work: Callable[[Batch], T], deadline: float = inf) -> T:
+    async def send(
+        self,
+        job_name: str,
+        work: Callable[[Batch], T],
+        deadline: float = inf,
+        admit: Callable[[Callable[[], None]], None] = operator.call,
+    ) -> T:
         """Call `work` in a thread, and return its result when the broker has its messages.
 
-        Raises BrokerError, and TimeoutError if no thread has taken the work by the monotonic deadline.
+        `admit` calls its argument when the work may wait for a thread. Raises BrokerError, and TimeoutError if no
+        thread has taken the work by the monotonic deadline.
         """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
         sending = _Sending(job_name, work, future)
-        with self._lock:
-            self._waiting.append(sending)
-            if self._idle_threads:
-                self._idle_threads -= 1
-                self._submit(self._send_batch)
+        admit(partial(self._add, sending))
         timer = (
             loop.call_later(deadline - clock.monotonic(), self._expire, sending) if deadline < inf else None
         )
@@ -140,6 +144,13 @@ class Batches:
         finally:
             if timer is not None:
                 timer.cancel()
+
+    def _add(self, sending: _Sending) -> None:
+        with self._lock:
+            self._waiting.append(sending)
+            if self._idle_threads:
+                self._idle_threads -= 1
+                self._submit(self._send_batch)
 
     def _expire(self, sending: _Sending) -> None:
         with self._lock:
@@ -162,13 +173,13 @@ class Batches:
     def _send_batch(self) -> None:
         batch, ends_at, timer = Batch(self._idle_producers), clock.monotonic() + BATCH_SECONDS, None
         try:
-            for _ in range(MAX_BATCH_TASKS):
-                if batch.is_broken or clock.monotonic() >= ends_at or not (sending := self._take()):
-                    break
+            while not batch.is_broken and clock.monotonic() < ends_at and (sending := self._take()):
                 if timer is None and batch.unconfirmed:
                     timer = Timer(BLOCKED_SECONDS, batch.confirm)
                     timer.start()
                 batch.add(sending)
+                if len(batch.unconfirmed) >= MAX_UNCONFIRMED:
+                    batch.confirm()
             if timer is not None:
                 timer.cancel()
             batch.close()

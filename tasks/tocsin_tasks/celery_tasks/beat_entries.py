@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -94,12 +95,17 @@ def celery_schedule(document: Mapping[str, Any] | None) -> Any:
         return schedules.schedule(timedelta(seconds=document["everySec"]))
     if not document or "cron" not in document:
         return None
+    return _crontab(document["cron"], document.get("timeZone") or "UTC")
+
+
+@lru_cache(maxsize=4096)  # many rows share a crontab
+def _crontab(cron: str, zone: str) -> Any:
     try:
-        minute, hour, day, month, weekday = document["cron"].split()
+        minute, hour, day, month, weekday = cron.split()
         crontab = schedules.crontab(minute, hour, weekday, day, month)
     except (ValueError, schedules.ParseException):  # the job was edited instead of its row
         return None
-    crontab.tz = ZoneInfo(document.get("timeZone") or "UTC")
+    crontab.tz = ZoneInfo(zone)
     return crontab
 
 

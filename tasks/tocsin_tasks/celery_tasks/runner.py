@@ -25,12 +25,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from contextvars import Context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from threading import Lock
@@ -56,7 +55,6 @@ from tocsin.model.tasks.celery_task import (
 )
 from tocsin.runtime.green_threads import refuse_green_threads
 from tocsin.store.attempts.records import Claimed
-from tocsin.store.shards import Shard
 from tocsin_tasks.celery_tasks.app_directory import AppDirectory, ForeignAppError, OtherWorkerError
 from tocsin_tasks.celery_tasks.attempt_headers import AttemptHeaders
 from tocsin_tasks.celery_tasks.batches import Batch, Batches
@@ -67,6 +65,7 @@ from tocsin_tasks.celery_tasks.missed_times import MissedTimes
 from tocsin_tasks.celery_tasks.producers import BrokerError, InvalidMessageError, PipelinedProducer
 from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
 from tocsin_tasks.celery_tasks.stored_messages import StoredStep
+from tocsin_tasks.celery_tasks.windows import Window
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
@@ -82,7 +81,6 @@ from tocsin_tasks.own_broker import OwnBrokerApp
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-MAX_UNRECORDED_TASKS = 100  # of one shard, which a crash of this process would repeat
 _THREADS = 4
 _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
@@ -107,6 +105,7 @@ class BeatProcess:
     name: str  # in the labels of its jobs
     app: Celery | None  # None: TOCSIN_CELERY_APP names the one that sends
     context: Context
+    windows: dict[str, Window] = field(default_factory=dict)  # of its present runner, by shard
 
 
 class CeleryRunner(Runner):
@@ -119,9 +118,8 @@ class CeleryRunner(Runner):
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="celery-send")
         self._context = beat.context.copy() if beat and beat.app else None
         self._batches = Batches(self._submit, threads)
-        self._windows: dict[Shard, asyncio.Semaphore] = defaultdict(
-            partial(asyncio.Semaphore, MAX_UNRECORDED_TASKS)
-        )
+        self._windows = beat.windows if beat else {}
+        self._windows |= {shard.name: Window() for shard in settings.shards.shards}
         self._rows = CurrentRows(self._batches.next_jobs)
         self._loading = Lock()
         self._app: Celery | None = None
@@ -188,9 +186,8 @@ class CeleryRunner(Runner):
         try:
             if claimed.sent is not None and (outcome := await self._inquire(task, attempt)):
                 return outcome
-            await self._wait_for_window(attempt)
-            work = partial(self._send_task, task, attempt)
-            outcome = await self._batches.send(claimed.job_name, work, attempt.deadline)
+            work, admit = partial(self._send_task, task, attempt), partial(self._admit, attempt)
+            outcome = await self._batches.send(claimed.job_name, work, attempt.deadline, admit)
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
@@ -216,14 +213,11 @@ class CeleryRunner(Runner):
         self._failed = None
         return outcome
 
-    async def _wait_for_window(self, attempt: Attempt) -> None:
-        """Return when few enough tasks of the run's shard are sent but not recorded. Raises TimeoutError."""
+    def _admit(self, attempt: Attempt, send: Callable[[], None]) -> None:
         if attempt.slots is None:  # no finisher stores its result
-            return
-        window = self._windows[self._settings.shards.shard_of(attempt.key.partition)]
-        async with asyncio.timeout(attempt.deadline - clock.monotonic()):
-            await window.acquire()
-        attempt.on_removed = window.release
+            send()
+        else:
+            self._windows[self._settings.shards.shard_of(attempt.key.partition).name].enter(attempt, send)
 
     async def _inquire(self, task: StoredStep | CeleryTask, attempt: Attempt) -> Outcome | None:
         """Return the outcome of a run whose task was sent before; None if this attempt must send the task."""

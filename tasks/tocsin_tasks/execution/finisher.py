@@ -102,7 +102,9 @@ class Finisher:
             await self._added.wait()
             self._added.clear()
             while self._ended:
-                first, is_full = self._ended[0], len(self._ended) >= self._batch
+                first = self._ended[0]
+                # A runner that waits for the storing has gathered its results itself.
+                is_full = len(self._ended) >= (self._batch if first.on_removed is None else 2)
                 # Without other attempts in progress there is nothing to gather.
                 oldest = first.ended_at if len(self._attempts) > len(self._ended) else None
                 await self._throttle.wait(full=is_full, awaited=first.claimed.lease.on_request, oldest=oldest)

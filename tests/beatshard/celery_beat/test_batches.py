@@ -36,7 +36,7 @@ def test_tasks_share_one_probe_and_keep_their_order(app, monkeypatch):
     runs = [due_run("tick") for _ in range(300)]
     assert {result.ending for result in results_of(runner_of(app), runs)} == {Ending.SUCCEEDED}
     assert [headers["id"] for headers in received(app)] == [str(run.lease.key) for run in runs]
-    assert len(probes) == len(runs) / batches.MAX_BATCH_TASKS
+    assert len(probes) == 1
 
 
 @pytest.mark.parametrize("fault", ["full queue", "wrong route"])
