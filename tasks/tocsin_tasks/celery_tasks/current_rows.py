@@ -145,15 +145,17 @@ def _is_due(row: Any, schedule: Any, scheduled_at: datetime) -> bool:
         if row.crontab is None:
             return False
         fields = tuple((name, getattr(row.crontab, name)) for name in (*_CRON_FIELDS, "timezone"))
-        current = _parsed_crontab(type(row.crontab), fields)
+        current = _parsed_crontab(fields)
         same_zone = "tz" not in vars(current) or str(current.tz) == str(schedule.tz)
         return same_zone and all(getattr(current, name) == getattr(schedule, name) for name in _CRON_FIELDS)
     return schedule is None or (row.interval is not None and row.interval.schedule == schedule)
 
 
 @lru_cache(maxsize=4096)  # many rows share a crontab
-def _parsed_crontab(model: Any, fields: tuple[tuple[str, Any], ...]) -> Any:
-    return model(**dict(fields)).schedule
+def _parsed_crontab(fields: tuple[tuple[str, Any], ...]) -> Any:
+    from django_celery_beat.models import CrontabSchedule
+
+    return CrontabSchedule(**dict(fields)).schedule
 
 
 def _task(row: Any) -> CeleryTask:
