@@ -13,7 +13,7 @@ import tempfile
 import uuid
 import warnings
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,7 @@ from tests.support.services import POSTGRES, RABBITMQ, is_replaced
 from tests.support.session import Leftover, Session
 from tests.support.shards import own_identity
 from tests.support.zookeeper import Ensemble, ZooKeeperServer
+from tocsin.config.queues import DATABASE
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres, EmbeddedServerError
 from tocsin.security.egress import LOOPBACK
 
@@ -95,6 +96,7 @@ DAYS_AHEAD = 2
 GC_OBJECTS = 20_000  # new objects that trigger a garbage collection; Python's default is 700
 OPEN_FILES = 16_384  # a login session allows 1,024
 MEMORY_DISK, MEMORY_DISK_BYTES = Path("/dev/shm"), 6 << 30
+_HAS_NO_BROKER = os.environ.get("TEST_BROKER") == DATABASE
 _SESSION = Session()
 _LEFT: list[Leftover | str] = []
 
@@ -351,6 +353,8 @@ def _embedded_broker() -> Iterator[str]:
 @pytest.fixture(scope="session")
 def new_broker(request: pytest.FixtureRequest) -> BrokerFactory:
     """Provide a factory of empty brokers: virtual hosts, or the broker of `tocsin dev` if RabbitMQ is missing."""
+    if _HAS_NO_BROKER:
+        return lambda: nullcontext(DATABASE)
     if is_replaced(RABBITMQ):
         return _embedded_broker
     node: RabbitNode = request.getfixturevalue("rabbitmq_node")
@@ -360,7 +364,9 @@ def new_broker(request: pytest.FixtureRequest) -> BrokerFactory:
 @pytest.fixture
 def private_broker(request: pytest.FixtureRequest) -> Iterator[str]:
     """Provide `rabbitmq_vhost`, or an empty broker of `tocsin dev` if RabbitMQ is missing."""
-    if is_replaced(RABBITMQ):
+    if _HAS_NO_BROKER:
+        yield DATABASE
+    elif is_replaced(RABBITMQ):
         with _embedded_broker() as url:
             yield url
     else:
