@@ -38,17 +38,20 @@ _LOOK_BACK_DAYS = 2
 _ADMITTED_AT = """greatest(r.created_at, (jsonb_path_query_array(
     r.account, '$[*] ? (@.wait == "overlap" || exists(@.paused)).until') ->> -1)::timestamptz)"""
 # Index: runs_pkey, backwards. Cost: for each job, the runs that were skipped since the last ones that began.
+# A manual run can begin before an earlier scheduled one, so twice as many runs are read as are returned.
 _PREVIOUS_RUNS = f"""
 SELECT k.partition_id, k.job_id, r.*
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::int4[]) AS k (partition_id, job_id, before, max_running)
 CROSS JOIN LATERAL (
-    SELECT r.scheduled_at, r.started_at, r.finished_at,
-           r.started_at - {accounts.DUE_AT}, r.started_at - {_ADMITTED_AT}
-    FROM runs r
-    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
-      AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
-      AND r.origin IN ('schedule', 'manual') AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
-    ORDER BY r.scheduled_at DESC LIMIT k.max_running
+    SELECT * FROM (
+        SELECT r.scheduled_at, r.started_at, r.finished_at,
+               r.started_at - {accounts.DUE_AT} AS lateness, r.started_at - {_ADMITTED_AT} AS wait
+        FROM runs r
+        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
+          AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
+          AND r.origin IN ('schedule', 'manual') AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
+        ORDER BY r.scheduled_at DESC LIMIT 2 * k.max_running
+    ) r ORDER BY r.started_at DESC LIMIT k.max_running
 ) r
 """
 
