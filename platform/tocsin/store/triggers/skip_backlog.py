@@ -38,20 +38,18 @@ _LOOK_BACK_DAYS = 2
 _ADMITTED_AT = """greatest(r.created_at, (jsonb_path_query_array(
     r.account, '$[*] ? (@.wait == "overlap" || exists(@.paused)).until') ->> -1)::timestamptz)"""
 # Index: runs_pkey, backwards. Cost: for each job, the runs that were skipped since the last ones that began.
-# A manual run can begin before an earlier scheduled one, so twice as many runs are read as are returned.
+# A manual run can begin before an earlier scheduled one, so twice as many runs are read as can be active.
 _PREVIOUS_RUNS = f"""
 SELECT k.partition_id, k.job_id, r.*
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::int4[]) AS k (partition_id, job_id, before, max_running)
 CROSS JOIN LATERAL (
-    SELECT * FROM (
-        SELECT r.scheduled_at, r.started_at, r.finished_at,
-               r.started_at - {accounts.DUE_AT} AS lateness, r.started_at - {_ADMITTED_AT} AS wait
-        FROM runs r
-        WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
-          AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
-          AND r.origin IN ('schedule', 'manual') AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
-        ORDER BY r.scheduled_at DESC LIMIT 2 * k.max_running
-    ) r ORDER BY r.started_at DESC LIMIT k.max_running
+    SELECT r.scheduled_at, r.started_at, r.finished_at,
+           r.started_at - {accounts.DUE_AT}, r.started_at - {_ADMITTED_AT}
+    FROM runs r
+    WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
+      AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
+      AND r.origin IN ('schedule', 'manual') AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
+    ORDER BY r.scheduled_at DESC LIMIT 2 * k.max_running
 ) r
 """
 
@@ -87,12 +85,13 @@ def skip_overlapped(
     """
     missed: list[tuple[Any, ...]] = []
     overlapped: list[tuple[Any, ...]] = []
-    for key, runs in _previous_runs(conn, backlogs).items():
+    for key, previous in _previous_runs(conn, backlogs).items():
         oldest, max_running, catch_up = backlogs[key]
-        late = [run for run in runs if oldest < run.started_at and run.has_missed_times(catch_up)]
+        late = [run for run in previous if oldest < run.started_at and run.has_missed_times(catch_up)]
         if late:
             keeps_latest = not is_dropped(catch_up, late[0].lateness, has_newer=False)
             missed.append((*key, oldest, late[0].started_at, keeps_latest))
+        runs = previous[:max_running]
         free_at = (
             min(run.scheduled_at + ((run.finished_at or now) - run.started_at) for run in runs) - _TOLERANCE
         )
@@ -118,7 +117,7 @@ def busy_periods(
     return {
         key: [
             (run.started_at, run.finished_at + _MAX_PAUSE)
-            for run in runs
+            for run in runs[: backlogs[key].max_running]
             if run.finished_at and backlogs[key].oldest <= run.started_at
         ]
         for key, runs in _previous_runs(conn, backlogs).items()
@@ -126,6 +125,8 @@ def busy_periods(
 
 
 def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict[JobKey, list[PreviousRun]]:
+    """Return the runs before each backlog, the one that began last first."""
+
     def read(keys: Sequence[JobKey]) -> list[Any]:
         rows = [(*key, backlogs[key].oldest, backlogs[key].max_running) for key in keys]
         days = Days.of(
@@ -143,4 +144,4 @@ def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict
         conn, list(backlogs), run_key, read, MAX_DAYS // (_LOOK_BACK_DAYS + 1)
     ):
         runs[partition, job_id].append(PreviousRun(*times))
-    return runs
+    return {key: sorted(of_job, key=lambda run: run.started_at, reverse=True) for key, of_job in runs.items()}
