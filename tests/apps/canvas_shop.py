@@ -232,6 +232,19 @@ def make_app(broker: str, redis_url: str) -> Celery:
 
     task(insist, autoretry_for=(DeclinedError,), retry_kwargs={"max_retries": 2, "countdown": 0})
 
+    def reject(self, *, case):
+        record(self, case)
+        raise Reject("bad input")
+
+    task(reject, autoretry_for=(Exception,), retry_kwargs={"max_retries": 1, "countdown": 0})
+
+    def gated_retry(self, *, case):
+        gated(case=case)
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+
+    task(gated_retry, acks_late=True)
+
     @app.task(name="errback", shared=False)
     def errback(request, error, traceback, *, case):
         facts = (request.task, request.args, error.args) if isinstance(error, DeclinedError) else ()

@@ -59,6 +59,8 @@ def test_only_exceptions_are_retried_and_errbacks_are_called_once(shop):
     ignored = [shop.start(shop.tasks["ignore"].s(case="ignored", label=label)) for label in (0, 1)]
     assert [run.wait(PATIENCE).status for run in (declined, *ignored)] == ["failed"] * 3
     assert [shop.executions(case).total() for case in ("declined", "errback", "ignored")] == [3, 1, 2]
+    rejected = shop.start(shop.tasks["reject"].s(case="rejected"), retry_policy={"initial": "0s"})
+    assert ("bad input" in rejected.wait(PATIENCE).error, shop.counts("rejected")) == (True, [2])
     spans = list(shop.client.workflow_timeline(declined.run_id))
     assert [span.name for span in spans] == ["decline", "tocsin.failure"]
     step = shop.platform.run(spans[0].run_id)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import ExitStack
 from urllib.parse import urlsplit
 
+import celery
+import psutil
 import pytest
 from celery import chord
 from kombu import Connection
@@ -16,6 +18,7 @@ from tests.support import previous
 from tests.support.paths import APPS
 from tests.support.patience import PATIENCE, eventually
 from tests.support.platform import Platform
+from tests.support.ports import reserve_port
 from tests.support.relay import Relay
 from tests.support.tools import install_track
 from tocsin import durable
@@ -26,6 +29,8 @@ from tocsin.ids import PARTITIONS
 from tocsin.store.triggers import partitions
 
 NO_BACKOFF = {"initial": "0s"}
+# RabbitMQ delivers a message again as soon as its connection is cut.
+ONLY_RABBITMQ = pytest.mark.parametrize("module_shop", ["rabbitmq"], indirect=True)
 
 
 @pytest.fixture(scope="module", params=["rabbitmq", pytest.param("redis", marks=pytest.mark.long)])
@@ -119,6 +124,7 @@ def test_slow_tasks_fail_without_a_copy(shop, pool):
 
 
 @pytest.mark.slow
+@ONLY_RABBITMQ
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_redelivered_task_runs_only_after_its_first_copy_has_died(shop, pool):
     shop.worker(**APP)
@@ -127,9 +133,6 @@ def test_redelivered_task_runs_only_after_its_first_copy_has_died(shop, pool):
         wait_for_runs(shop, 1, "begun_attempt = 1")
         eventually(lambda: shop.counts("copies") == [1])
     with shop.celery_worker(f"-c 2 -P {pool}") as worker:
-        if shop.platform.broker_url.startswith("redis"):
-            with shop.app.connection_for_write(transport_options={"visibility_timeout": 0}) as connection:
-                connection.default_channel.qos.restore_visible(interval=1)
         worker.wait_for_line("task_discarded")
         assert shop.counts("copies") == [1]
         shop.open_gates("copies")
@@ -137,6 +140,46 @@ def test_redelivered_task_runs_only_after_its_first_copy_has_died(shop, pool):
             "UPDATE runs SET lease_expires_at = now() WHERE suspension = 'callback'"
         )
         assert (run.result(PATIENCE), shop.counts("copies")) == ("done", [2])
+
+
+@pytest.mark.slow
+@ONLY_RABBITMQ
+def test_retry_that_waits_for_the_broker_keeps_its_lease_and_runs_once(shop):
+    port = urlsplit(shop.platform.broker_url).port
+    shop.worker(**APP)
+    with Relay(port) as relay:
+        broker_url = shop.platform.broker_url.replace(f":{port}", f":{relay.port}")
+        with shop.celery_worker("-c 2", CANVAS_BROKER=broker_url) as worker:
+            run = shop.start(shop.tasks["gated_retry"].s(case="retry"), max_attempts=2)
+            eventually(lambda: shop.counts("retry") == [1])
+            relay.lead_to(reserve_port())
+            relay.cut()
+            shop.open_gates("retry")
+            worker.wait_for_line("retry_not_published")
+            wait_for_runs(shop, 1, "delivery ->> 'state' = 'running' AND delivery ? 'hasLease'")
+            relay.lead_to(port)
+            assert run.result(PATIENCE) is None
+            worker.wait_for_line("task_discarded")
+    assert shop.counts("retry") == [2]
+
+
+@pytest.mark.slow
+@ONLY_RABBITMQ
+@pytest.mark.skipif(celery.VERSION < (5, 7), reason="the second copy waits for the busy process")
+def test_death_of_a_task_is_reported_after_its_second_copy_was_discarded(shop):
+    port = urlsplit(shop.platform.broker_url).port
+    shop.worker(**APP)
+    with Relay(port) as relay:
+        broker_url = shop.platform.broker_url.replace(f":{port}", f":{relay.port}")
+        with shop.celery_worker("-c 2", CANVAS_BROKER=broker_url) as worker:
+            run = shop.start(shop.tasks["gated_late_ack"].s(case="copies"), max_attempts=1)
+            eventually(lambda: shop.counts("copies") == [1])
+            relay.cut()
+            worker.wait_for_line("task_discarded")
+            for process in psutil.Process(worker.pid).children():
+                process.kill()
+            with pytest.raises(WorkflowFailedError, match="WorkerLostError"):
+                run.result(PATIENCE)
 
 
 @pytest.mark.slow

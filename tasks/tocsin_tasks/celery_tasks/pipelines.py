@@ -90,11 +90,15 @@ class AmqpPipeline(Pipeline):
         expiration = int(message.properties.get("expiration") or 0)
         if is_alone := len(message.body) > LARGE_BODY or not 0 <= expiration <= LONG_EXPIRATION:
             self.confirm()
+        start = len(self._frames)
         try:
             arguments = dumps("Bssbb", (0, exchange, routing_key, mandatory, immediate))
             self._add_frames(_METHOD_FRAME, self.channel.channel_id, spec.Basic.Publish, arguments, message)
         except FrameSyntaxError as error:
             raise EncodeError(str(error)) from error
+        if len(self._frames) - start - len(message.body) > self.channel.connection.frame_max:
+            del self._frames[start:]
+            raise EncodeError("the headers do not fit into a frame of AMQP")
         self._tag += 1
         self._unconfirmed[self._tag] = self.on_error
         if is_alone:

@@ -79,7 +79,12 @@ def test_earlier_tasks_succeed_while_the_app_blocks(app):
 @pytest.mark.parametrize("app", ["rabbitmq_vhost"], indirect=True)
 @pytest.mark.parametrize(
     "options",
-    [{"headers": {"tenant": uuid4()}}, {"headers": {"CC": "not a list"}}, {"user_id": "another user"}],
+    [
+        {"headers": {"tenant": uuid4()}},
+        {"headers": {"CC": "not a list"}},
+        {"user_id": "another user"},
+        {"headers": {"note": "x" * 200_000}},
+    ],
 )
 def test_message_that_can_never_pass_is_not_retried(app, options):
     app.conf.beat_schedule["bad"]["options"] = options

@@ -79,13 +79,13 @@ class CanvasExecution:
         finally:
             for step in self._steps:
                 step.cancel()
-        has_result = all(task_id in self._results for task_id in _leaves(recording.get("root")))
-        if self._errors and not has_result:
+        missing = [task_id for task_id in _leaves(recording.get("root")) if task_id not in self._results]
+        if self._errors and any(missing):
             first, *later_errors = self._errors
             raise first from (
                 ExceptionGroup("other tasks have failed", later_errors) if later_errors else None
             )
-        if self._skipped and not has_result:
+        if self._skipped and missing:
             name = self._skipped[0]
             error_text = "the task was not sent: `apply_async` of its class has returned without a message"
             raise ActivityError(name, Reason.PERMANENT, error_text)
@@ -197,7 +197,7 @@ def _failure(error: ActivityError) -> dict[str, Any]:
 
 
 def _leaves(ids: Any) -> Iterator[str | None]:
-    """Yield the IDs of the tasks that have the result of a canvas. A skipped task may have none."""
+    """Yield the IDs of the tasks that have the result of a canvas; None if `apply_async` has returned none."""
     if isinstance(ids, list):
         for item in ids:
             yield from _leaves(item)

@@ -38,6 +38,10 @@ class Attempt:
     arguments: str = ""
     holder: str = ""  # ID of this delivery; a broker can deliver a message twice
     has_lease: bool = False  # missing heartbeats mean that the running task is lost
+    later_copy: Attempt | None = (
+        None  # delivery of the same task, which must be remembered while this one runs
+    )
+    next_task_id: str = ""  # of the message that takes over
     is_continued: bool = False  # another message has taken over
     has_used_retries: bool = False  # Celery has refused a retry
     is_reported: bool = False  # its outcome

@@ -48,6 +48,9 @@ def _retry_until_published(retry: Callable[..., Any], /, *args: Any, **options: 
         try:
             return retry(*args, **options)
         except Reject as rejection:
+            # Without retries left, Celery raises the task's own exception.
+            if any(rejection is argument for argument in (*args, *options.values())):
+                raise
             cause = rejection.reason
         if not isinstance(cause, OperationalError) or time.monotonic() - began > RETRY_SECONDS:
             raise cause  # unlike a rejection, an exception leaves the task to the retry policy

@@ -59,7 +59,8 @@ class Tracker:
         for module in filter(None, (trace, sys.modules.get("celery.worker.consumer.consumer"))):
             replace_method(module, "build_tracer", self._build_tracer)
         signals.task_unknown.connect(self.unknown, weak=False)
-        signals.before_task_publish.connect(self.published, weak=False)
+        signals.before_task_publish.connect(self.publishing, weak=False)
+        signals.after_task_publish.connect(self.published, weak=False)
         signals.task_received.connect(self.received, weak=False)
         signals.task_success.connect(self.succeeded, weak=False)
         signals.task_failure.connect(self.failed, weak=False)
@@ -124,6 +125,8 @@ class Tracker:
 
         if (attempt := read_attempt(request.request_dict)) is None:
             return
+        if earlier := self._received.get(attempt.task_id):
+            earlier.later_copy = attempt
         self._received[attempt.task_id] = request.tocsin_attempt = attempt
         is_prefork = isinstance(sender.pool, TaskPool)
         # After the last attempt only the broker can deliver an unacknowledged message again, which takes its time.
@@ -138,12 +141,10 @@ class Tracker:
             has_lease = is_prefork and is_repeatable and attempt.is_step
             self._heartbeats.add(attempt, request, sender, has_lease_while_waiting=has_lease)
 
-    def published(self, headers: Any = None, body: Any = None, **_: Any) -> None:
+    def publishing(self, headers: Any = None, body: Any = None, **_: Any) -> None:
         """Pass the attempt on to the message of a retry, or of a replacement."""
         task_id = str((headers or {}).get("id"))
-        # The main process can retry a task whose process has died.
-        attempt = attempt_of(current_task.request) if current_task else self._received.get(task_id)
-        if attempt is None or not headers:
+        if (attempt := self._publishing_attempt(task_id)) is None or not headers:
             return
         is_retry = task_id == attempt.task_id and headers.get("retries", 0) > attempt.retries
         if not is_retry and (attempt.is_step or not current_task):
@@ -155,13 +156,26 @@ class Tracker:
             headers[REPLACED_HEADER] = {**own_headers, "id": attempt.awaited_id, "carrier": task_id}
         else:
             return
-        delay = max(seconds_until(headers["eta"]), 0) if headers.get("eta") else 0
-        note = f"waits for its retry {headers['retries']}" if is_retry else "waits for its replacement"
-        self._report_queued(attempt, note, delay)
+        attempt.next_task_id = task_id
 
-    def _report_queued(self, attempt: Attempt, note: str, delay: float = 0) -> None:
+    def published(self, headers: Any = None, **_: Any) -> None:
+        """Report that the broker has the next message of the attempt. Until then the task counts as running."""
+        task_id = str((headers or {}).get("id"))
+        if (attempt := self._publishing_attempt(task_id)) is None or attempt.next_task_id != task_id:
+            return
+        is_retry = task_id == attempt.task_id and headers.get("retries", 0) > attempt.retries
+        note = f"waits for its retry {headers['retries']}" if is_retry else "waits for its replacement"
+        delay = max(seconds_until(headers["eta"]), 0) if headers.get("eta") else 0
+        # With the next number, a second delivery of the present message is a duplicate.
+        self._report_queued(attempt, note, delaySec=delay, sequence=attempt.sequence + attempt.is_awaited)
+
+    def _publishing_attempt(self, task_id: str) -> Attempt | None:
+        # The main process can retry a task whose process has died.
+        return attempt_of(current_task.request) if current_task else self._received.get(task_id)
+
+    def _report_queued(self, attempt: Attempt, note: str, **fields: Any) -> None:
         if attempt.facts and not attempt.is_continued:
-            self._reporter.send(attempt.state_report("queued", note, delaySec=delay, hasLease=False))
+            self._reporter.send(attempt.state_report("queued", note, hasLease=False, **fields))
         attempt.is_continued = True
 
     def unknown(self, sender: Any = None, message: Any = None, name: str = "", **_: Any) -> None:
