@@ -37,6 +37,7 @@ SEEDS_OF_REPAIRED_FAULTS = (
     600_022,  # without a broker: a retry gets a permit of another key, and counts twice for the team
     700_002,  # a queued run keeps the permit of a key that its job no longer has
     1_300_113,  # a manual run begins before a scheduled one of the same second
+    1_500_056,  # an edit lowers `max` while two admitted runs wait for permits
     1_000_094,  # a retry under a new key counts as a first start for the team's rate
     800_010,  # without a broker: times pile up behind a manual run that waits for a permit
 )

@@ -59,15 +59,25 @@ WHERE {_THAT_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.numb
 
 # Gives queued runs back to the nodes, which send them to the workers that the job names now.
 RECALL = f"WITH {EDITS}, {LOCKED_RUNS}, {RECALL_PARTS}"
-# Takes back the queued runs that have not begun. They become due again, or wait for their turns under an overlap policy,
+# Whether the overlap policy has let the run `r` pass, which now waits for a permit.
+_AWAITS_PERMIT = f"r.limited AND r.status = 'scheduled' AND r.reason = 'limit' AND NOT {HAS_BEGUN}"
+# Takes back the admitted runs that have not begun. They become due again, or wait for their turns under an overlap policy,
 # for which `overlap_queue` must follow.
 UNQUEUE = f"""
-WITH {EDITS}, {LOCKED_RUNS}, unqueued AS (
+WITH {EDITS}, {LOCKED_RUNS}, left_queue AS (
+    DELETE FROM gate_queue WHERE partition_id IN (SELECT partition_id FROM edits) AND ctid = ANY(ARRAY(
+        SELECT x.ctid FROM live r JOIN gate_queue x ON {SAME_RUN} WHERE {_AWAITS_PERMIT} FOR UPDATE OF x SKIP LOCKED))
+), unsent AS (
+    DELETE FROM triggers WHERE partition_id IN (SELECT partition_id FROM edits) AND ctid = ANY(ARRAY(
+        SELECT x.ctid FROM live r JOIN triggers x ON {SAME_RUN} AND x.kind = 'run' WHERE {_AWAITS_PERMIT}
+        FOR UPDATE OF x SKIP LOCKED))
+), unqueued AS (
     UPDATE runs x SET status = CASE WHEN r.limited THEN 'waiting' ELSE 'scheduled' END,
            reason = NULL, error = NULL, suspension = NULL,
            attempt = CASE WHEN r.limited THEN 0 ELSE coalesce(r.past_attempts, 0) END,
-           account = {accounts.appended(accounts.wait("worker", "clock_timestamp()"))}
-    FROM live r WHERE {_THAT_RUN} AND {accounts.IS_QUEUED_FOR_START}
+           account = coalesce(r.account, '[]') || CASE WHEN r.status = 'queued'
+               THEN {accounts.wait("worker", "clock_timestamp()")} ELSE {accounts.wait("team_limit", "clock_timestamp()")} END
+    FROM live r WHERE {_THAT_RUN} AND ({accounts.IS_QUEUED_FOR_START} OR {_AWAITS_PERMIT})
     RETURNING {_KEY}, x.job_version, x.attempt, x.limited
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
