@@ -145,14 +145,12 @@ def count_runs(runs: Sequence[tuple[Row, datetime, int]]) -> int:
     """Write the newest run, as stored, and the number of new runs; return how many rows were changed."""
     changed = 0
     for batch in _slices(runs, _WRITES):
-        keys: dict[tuple[datetime | None, datetime, int], list[int]] = defaultdict(
-            list
-        )  # rows with the same times
+        keys_by_times: dict[tuple[datetime | None, datetime, int], list[int]] = defaultdict(list)
         for row, last, count in batch:
-            keys[row.last_run_at, last, count].append(row.pk)
+            keys_by_times[row.last_run_at, last, count].append(row.pk)
         with transaction.atomic(using=router.db_for_write(PeriodicTask)):
-            for (before, last, count), pks in keys.items():
-                unchanged = _table().filter(pk__in=pks, enabled=True, last_run_at=before)
+            for (before, last, count), keys in keys_by_times.items():
+                unchanged = _table().filter(pk__in=keys, enabled=True, last_run_at=before)
                 changed += unchanged.update(last_run_at=last, total_run_count=F("total_run_count") + count)
     return changed
 

@@ -38,9 +38,7 @@ class Attempt:
     arguments: str = ""
     holder: str = ""  # ID of this delivery; a broker can deliver a message twice
     has_lease: bool = False  # missing heartbeats mean that the running task is lost
-    later_copy: Attempt | None = (
-        None  # delivery of the same task, which must be remembered while this one runs
-    )
+    later_copy: Attempt | None = None  # of the same task; kept alive for the tracker's weak dictionary
     next_task_id: str = ""  # of the message that takes over
     is_continued: bool = False  # another message has taken over
     has_used_retries: bool = False  # Celery has refused a retry
