@@ -128,9 +128,8 @@ def patch_to(existing: Mapping[str, Any], document: Mapping[str, Any]) -> dict[s
         )
     if "max" in patch.get("concurrency", ()):  # alone, it would mean `queue`
         patch["concurrency"]["overlap"] = document["concurrency"]["overlap"]
-    if "celery" in document["task"] and "maxAttempts" in patch.get(
-        "retryPolicy", ()
-    ):  # see `celery_attempts`
+    # Alone, `maxAttempts` would decide about `retryOn`; see `celery_attempts`.
+    if "celery" in document["task"] and "maxAttempts" in patch.get("retryPolicy", ()):
         patch["retryPolicy"]["retryOn"] = document["retryPolicy"]["retryOn"]
     workflow = document["task"].get("workflow")
     if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
