@@ -33,5 +33,5 @@ def python() -> Path:
 
 
 if __name__ == "__main__":
-    interpreter = python()
+    interpreter = str(python())
     os.execv(interpreter, [interpreter, "-m", "pytest", *sys.argv[1:]])

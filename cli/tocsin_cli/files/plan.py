@@ -21,6 +21,7 @@ from typing import Any
 from tocsin import schedules
 from tocsin.errors import ScheduleError
 from tocsin.model.catch_up import past_start
+from tocsin.model.celery_attempts import with_explicit_conditions
 from tocsin.model.job import EXTRAS
 from tocsin.model.merge import is_same, merge
 from tocsin.model.workflow_limits import with_limits
@@ -128,9 +129,7 @@ def patch_to(existing: Mapping[str, Any], document: Mapping[str, Any]) -> dict[s
         )
     if "max" in patch.get("concurrency", ()):  # alone, it would mean `queue`
         patch["concurrency"]["overlap"] = document["concurrency"]["overlap"]
-    # Alone, `maxAttempts` would decide about `retryOn`; see `celery_attempts`.
-    if "celery" in document["task"] and "maxAttempts" in patch.get("retryPolicy", ()):
-        patch["retryPolicy"]["retryOn"] = document["retryPolicy"]["retryOn"]
+    patch = with_explicit_conditions(patch, document)
     workflow = document["task"].get("workflow")
     if workflow and patch.keys() & {"timeoutSec", "retryPolicy"}:  # otherwise these would become limits
         patch["task"] = {"workflow": {}} | patch.get("task", {})

@@ -203,7 +203,7 @@ def check_no_alarm(channel: Any) -> None:
     connection = channel.connection
     on_blocked, connection.on_blocked = connection.on_blocked, raise_blocked
     try:
-        channel._basic_publish(Message(b""))
+        type(channel).basic_publish(channel, Message(b""))  # that of the instance may wait for a confirm
         channel.tx_rollback()
     finally:
         connection.on_blocked = on_blocked

@@ -34,6 +34,14 @@ def with_patched_attempts(patch: Mapping[str, Any], merged: dict[str, Any]) -> d
     return _with_condition(merged, is_set=options["maxAttempts"] == DEFAULTS["maxAttempts"])
 
 
+def with_explicit_conditions(patch: dict[str, Any], document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a patch that leads to this document, even if `maxAttempts` alone would change its conditions."""
+    policy = patch.get("retryPolicy", {})
+    if "celery" not in document["task"] or "maxAttempts" not in policy:
+        return patch
+    return patch | {"retryPolicy": policy | {"retryOn": document["retryPolicy"]["retryOn"]}}
+
+
 def _with_condition(job: dict[str, Any], *, is_set: bool) -> dict[str, Any]:
     policy_key = _key(job, "retryPolicy")
     match job.get("task"), job.get(policy_key):

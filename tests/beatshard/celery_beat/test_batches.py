@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import partialmethod
 from threading import Event
 from uuid import uuid4
 
 import pytest
 import redis
+from amqp import Channel
 from celery import Celery, Task
 from kombu import Connection, Exchange, Queue
 
@@ -94,11 +95,12 @@ def test_message_that_can_never_pass_is_not_retried(app, options):
     assert len(received(app)) == 3
 
 
-def test_probe_publishes_nothing(rabbitmq_vhost):
+def test_probe_publishes_nothing(rabbitmq_vhost, monkeypatch):
     with Connection(rabbitmq_vhost) as connection:
-        channel = topology.probe_channel(connection)
-        channel._basic_publish = partial(channel._basic_publish, mandatory=True)
-        returned = []
+        channel, returned = topology.probe_channel(connection), []
+        monkeypatch.setattr(
+            type(channel), "basic_publish", partialmethod(Channel.basic_publish, mandatory=True)
+        )
         channel.events["basic_return"].add(lambda *message: returned.append(message))
         topology.check_no_alarm(channel)
         channel.tx_commit()

@@ -123,7 +123,7 @@ def test_run_with_a_key_waits_and_continues_with_its_permit(bench: Bench) -> Non
 
     bench.conn.execute(f"{set_status('succeeded')} WHERE job_id = %s", (jobs[0],))
     held = permits.held(bench.conn, "default")
-    assert queue.states(bench.conn, [first]) == {first: (True, None, False, None)}
+    assert queue.states(bench.conn, [first]) == {first: (True, None, False, None, None)}
     assert permits.grant_next(bench.conn, "default", held, waiting[1:], None) == [waiting[1].key]
 
 
