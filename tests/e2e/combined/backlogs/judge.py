@@ -176,7 +176,10 @@ class Judge:
             for run, wait in self._waits.items()
             if run.rank < call.rank
             and causes.get(run) == wait.causes
-            and wait.causes in ({"slots"}, {"limit"}, {"rate"}, {"team"})
+            and (
+                wait.causes in ({"slots"}, {"team"})
+                or (wait.causes in ({"limit"}, {"rate"}) and run.job.limit == call.version.limit)
+            )
             and history.now - wait.causes_since > STEP
             and not run.has_begun
             and not history.refusals_since(history.now - GRACE)
