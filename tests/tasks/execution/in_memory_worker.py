@@ -134,7 +134,7 @@ class MemoryStore:
             for line, count in counts.items()
             for m in [m for m in stored.values() if m.line == line][:count]
         ]
-        return [Taken(stored.pop(message.key), FRONT, FRONT) for message in taken]
+        return [Taken(stored.pop(message.key), FRONT, FRONT, "") for message in taken]
 
     async def delete_overflow(self, taken: Sequence[Taken]) -> None:
         pass

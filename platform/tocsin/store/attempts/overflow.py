@@ -91,17 +91,18 @@ WITH first AS MATERIALIZED (
 )
 UPDATE overflow o SET taken_until = statement_timestamp() + interval '{TAKEN_SECONDS} s'
 FROM first f WHERE o.ctid = f.row
-RETURNING f.n, o.job_id, o.scheduled_at, o.attempt, coalesce(o.hint, o.target), o.added_at, o.taken_until
+RETURNING f.n, o.job_id, o.scheduled_at, o.attempt, coalesce(o.hint, o.target), o.added_at, o.taken_until,
+          o.ctid::text
 """
 
-# Index: overflow_pkey. A row with another `taken_until` has been added again, or belongs to another worker by now.
+# Index: none. By key, the planner would read overflow_lines for each row if the last ANALYZE has seen an empty queue.
+# A row with another `taken_until` has been added again, or belongs to another worker by now.
 DELETE = """
 DELETE FROM overflow WHERE ctid = ANY(ARRAY(
-    SELECT o.ctid FROM unnest(%(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(taken_until)s::timestamptz[])
-         AS k (job_id, scheduled_at, taken_until)
+    SELECT o.ctid FROM unnest(%s::text[], %s::timestamptz[]) AS k (row, taken_until)
     CROSS JOIN LATERAL (
-        SELECT ctid FROM overflow o WHERE o.job_id = k.job_id AND o.scheduled_at = k.scheduled_at
-          AND o.taken_until = k.taken_until FOR UPDATE SKIP LOCKED) o))
+        SELECT ctid FROM overflow o WHERE o.ctid = k.row::tid AND o.taken_until = k.taken_until
+        FOR UPDATE SKIP LOCKED) o))
 """
 
 
@@ -128,6 +129,7 @@ class Taken(NamedTuple):
     message: Message
     added_at: datetime
     until: datetime
+    row: str  # its `ctid`
 
 
 def send(conn: psycopg.Connection[Any], messages: Sequence[Message]) -> None:
@@ -173,17 +175,17 @@ async def take(conn: Connection, counts: Mapping[Line, int], since: Mapping[Line
             TAKE.encode(), (*_columns(requested), array(list(counts.values())), times)
         )
     taken = [
-        Taken(Message(requested[n - 1], RunKey(job, to_micros(at)), attempt, hint), added_at, until)
-        for n, job, at, attempt, hint, added_at, until in await cursor.fetchall()
+        Taken(Message(requested[n - 1], RunKey(job, to_micros(at)), attempt, hint), added_at, until, row)
+        for n, job, at, attempt, hint, added_at, until, row in await cursor.fetchall()
     ]
     return sorted(taken, key=lambda row: (row.added_at, row.message.key.scheduled_us))
 
 
 async def delete(conn: Connection, taken: Sequence[Taken]) -> None:
     """Delete taken messages."""
-    arguments = key_arguments([row.message.key for row in taken])
+    rows, times = text_array(message.row for message in taken), array([message.until for message in taken])
     async with session_settings(conn):
-        await conn.execute(DELETE, arguments | {"taken_until": array([row.until for row in taken])})
+        await conn.execute(DELETE, (rows, times))
 
 
 def _arguments(messages: Sequence[Message]) -> dict[str, Any]:

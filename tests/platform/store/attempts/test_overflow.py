@@ -106,3 +106,12 @@ def test_database_and_worker_agree_on_the_target_of_each_kind(call, table):
     messages = call(forwarding.current_messages, dict.fromkeys(keys, 1))
     assert [messages[key].hint for key in keys] == [*expected, "api.example.com:8443"]
     assert {"the Celery broker", "shop.charge", "nightly"} < set(expected)
+
+
+def test_deletion_reads_no_index_after_the_analysis_of_an_empty_queue(call, table):
+    call(overflow.add, messages(ANY, 2000))
+    table.conn.execute("DELETE FROM overflow; ANALYZE overflow")
+    with table.conn.transaction():
+        table.conn.execute("SET LOCAL enable_seqscan = off")
+        plan = table.conn.execute(f"EXPLAIN {overflow.DELETE}", (["(0,1)"], [overflow.FRONT])).fetchall()
+    assert [line for (line,) in plan if "Index" in line or "Seq Scan" in line] == []
