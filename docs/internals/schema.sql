@@ -871,7 +871,7 @@ CREATE TABLE overflow (
     hint text,  -- target that the message has named
     PRIMARY KEY (job_id, scheduled_at)
 );
--- For store/attempts/overflow.py (LINES, TAKE).
+-- For store/attempts/overflow.py (LINES, TAKE, DELETE).
 CREATE INDEX overflow_lines ON overflow (queue, task_kind, target, added_at, scheduled_at);
 
 -- Runs that have a permit of a concurrency limit.
