@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.support.command_line import tocsin
+from tests.support.patience import eventually
 from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 
@@ -26,6 +27,9 @@ def test_backfills_are_changed_by_the_label_of_their_jobs(
 
     def states() -> list[str]:
         return [client.get(f"/backfills/{backfill_id}").json()["state"] for backfill_id in ids.values()]
+
+    # The pause of a job holds a backfill through its runs.
+    eventually(lambda: client.get(f"/backfills/{ids['export']}").json()["running"])
 
     billing = ("--label", "team=billing")
     assert "Pause 2 backfills of 2 jobs (close, export)?" in backfill("pause", *billing)[2]
