@@ -2,8 +2,8 @@
 
 The limits read the runs before the oldest one that has not begun:
 
-- If one of those runs has waited for a worker, and began later than the catch-up window, the times behind it are
-missed.
+- If one of those runs has waited for a worker until after the catch-up window, the times behind it are missed. That
+run may have begun, or have ended in its wait.
 - A waiting run is skipped if those runs would still have been active at its time, had they started on time.
 - A new time is skipped between two runs of a backlog, as it is during them. Otherwise the backlog would feed itself.
 """
@@ -37,18 +37,20 @@ _LOOK_BACK_DAYS = 2
 # When the overlap policy has let the run `r` pass.
 _ADMITTED_AT = """greatest(r.created_at, (jsonb_path_query_array(
     r.account, '$[*] ? (@.wait == "overlap" || exists(@.paused)).until') ->> -1)::timestamptz)"""
+_WAITED_UNTIL = "coalesce(r.started_at, r.finished_at)"
 # Index: runs_pkey, backwards. Cost: for each job, the runs that were skipped since the last ones that began.
 # A manual run can begin before an earlier scheduled one, so twice as many runs are read as can be active.
 _PREVIOUS_RUNS = f"""
 SELECT k.partition_id, k.job_id, r.*
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[], %s::int4[]) AS k (partition_id, job_id, before, max_running)
 CROSS JOIN LATERAL (
-    SELECT r.scheduled_at, r.started_at, r.finished_at,
-           r.started_at - {accounts.DUE_AT}, r.started_at - {_ADMITTED_AT}
+    SELECT r.scheduled_at, {accounts.HAS_BEGUN}, {_WAITED_UNTIL}, r.finished_at,
+           {_WAITED_UNTIL} - {accounts.DUE_AT}, {_WAITED_UNTIL} - {_ADMITTED_AT}
     FROM runs r
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND ON_DAYS(r.scheduled_at)
       AND r.scheduled_at < k.before AND r.scheduled_at >= k.before - interval '{24 * _LOOK_BACK_DAYS} hours'
-      AND r.origin IN ('schedule', 'manual') AND {accounts.HAS_BEGUN} AND NOT {IS_REQUESTED}
+      AND r.origin IN ('schedule', 'manual') AND NOT {IS_REQUESTED}
+      AND ({accounts.HAS_BEGUN} OR r.fired_at IS NOT NULL AND r.finished_at IS NOT NULL)
     ORDER BY r.scheduled_at DESC LIMIT 2 * k.max_running
 ) r
 """
@@ -63,10 +65,11 @@ class Backlog(NamedTuple):
 
 
 class PreviousRun(NamedTuple):
-    """Scheduled or manual run that has begun."""
+    """Scheduled or manual run that has begun, or has ended while it was queued."""
 
     scheduled_at: datetime
-    started_at: datetime
+    has_begun: bool
+    waited_until: datetime
     finished_at: datetime | None
     lateness: timedelta
     wait: timedelta  # for a worker or a permit
@@ -87,15 +90,15 @@ def skip_overlapped(
     overlapped: list[tuple[Any, ...]] = []
     for key, previous in _previous_runs(conn, backlogs).items():
         oldest, max_running, catch_up = backlogs[key]
-        late = [run for run in previous if oldest < run.started_at and run.has_missed_times(catch_up)]
+        late = [run for run in previous if oldest < run.waited_until and run.has_missed_times(catch_up)]
         if late:
             keeps_latest = not is_dropped(catch_up, late[0].lateness, has_newer=False)
-            missed.append((*key, oldest, late[0].started_at, keeps_latest))
-        runs = previous[:max_running]
-        free_at = (
-            min(run.scheduled_at + ((run.finished_at or now) - run.started_at) for run in runs) - _TOLERANCE
-        )
-        if len(runs) == max_running and oldest < free_at:
+            missed.append((*key, oldest, late[0].waited_until, keeps_latest))
+        ends_on_time = [
+            run.scheduled_at + ((run.finished_at or now) - run.waited_until)
+            for run in _last_begun(previous, max_running)
+        ]
+        if len(ends_on_time) == max_running and oldest < (free_at := min(ends_on_time) - _TOLERANCE):
             overlapped.append((*key, oldest, free_at))
     if not (missed or overlapped):
         return []
@@ -116,16 +119,20 @@ def busy_periods(
     """Return for the last ended runs of each backlog their start, and until when the next run may follow."""
     return {
         key: [
-            (run.started_at, run.finished_at + _MAX_PAUSE)
-            for run in runs[: backlogs[key].max_running]
-            if run.finished_at and backlogs[key].oldest <= run.started_at
+            (run.waited_until, run.finished_at + _MAX_PAUSE)
+            for run in _last_begun(runs, backlogs[key].max_running)
+            if run.finished_at and backlogs[key].oldest <= run.waited_until
         ]
         for key, runs in _previous_runs(conn, backlogs).items()
     }
 
 
+def _last_begun(runs: Sequence[PreviousRun], count: int) -> list[PreviousRun]:
+    return [run for run in runs if run.has_begun][:count]
+
+
 def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict[JobKey, list[PreviousRun]]:
-    """Return the runs before each backlog, the one that began last first."""
+    """Return the runs before each backlog, the one whose wait ended last first."""
 
     def read(keys: Sequence[JobKey]) -> list[Any]:
         rows = [(*key, backlogs[key].oldest, backlogs[key].max_running) for key in keys]
@@ -144,4 +151,6 @@ def _previous_runs(conn: Connection, backlogs: Mapping[JobKey, Backlog]) -> dict
         conn, list(backlogs), run_key, read, MAX_DAYS // (_LOOK_BACK_DAYS + 1)
     ):
         runs[partition, job_id].append(PreviousRun(*times))
-    return {key: sorted(of_job, key=lambda run: run.started_at, reverse=True) for key, of_job in runs.items()}
+    return {
+        key: sorted(of_job, key=lambda run: run.waited_until, reverse=True) for key, of_job in runs.items()
+    }
