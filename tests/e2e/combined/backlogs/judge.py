@@ -89,6 +89,8 @@ class Judge:
         self._waits = {run: self._continued_wait(run, causes[run]) for run in causes}
         for run, wait in self._waits.items():
             self.counts.update(wait.causes)
+            if not wait.causes and any(_has_taken_permit(call, run) for call in calls):
+                wait.causes_since = self._history.now
             if not wait.causes and self._history.now - wait.causes_since >= GRACE:
                 self._report(self._kind_of_idle_wait(run), f"{run} could have begun at {wait.causes_since:g}")
 
@@ -264,3 +266,8 @@ class Judge:
                 other.appeared for other in self._history.runs.values() if other.job.name == run.job.name
             )
         return run.appeared
+
+
+def _has_taken_permit(call: Call, run: Run) -> bool:
+    """Return whether a call of a higher tier has used a run's limit, which short calls do between two observations."""
+    return run.job.limit is not None and call.version.limit == run.job.limit and call.rank < run.rank
