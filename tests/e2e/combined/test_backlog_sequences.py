@@ -82,7 +82,7 @@ def test_many_sequences_break_no_rule(cluster: Cluster, search_seed: int) -> Non
 def test_sequences_find_the_faults_of_release_0_6(databases: Databases) -> None:
     name = databases.create()
     # The first seeds save time. If the generator is changed, the search continues with the others.
-    seeds = map(str, (0, 3, 10, 16, 21, 92, *range(300)))
+    seeds = map(str, (0, 3, 10, 16, 21, 92, 101, *range(300)))
     command = [sys.executable, "-m", "tests.e2e.combined.backlogs", databases.server.url_of(name), *seeds]
     first_seeds: dict[str, int] = {}
     with subprocess.Popen(
