@@ -46,15 +46,16 @@ def of_message(options: Mapping[str, Any]) -> frozenset[str]:
     return frozenset(_names([*map(options.get, ("exchange", "routing_key", "declare")), *copies]))
 
 
-def _names(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield from [value] if value else ()
-    elif isinstance(value, list | tuple | set):
-        for item in value:
-            yield from _names(item)
-    elif hasattr(value, "exchange"):  # a queue, or one of its bindings
-        yield from _names(
-            [getattr(value, name, None) for name in ("name", "exchange", "routing_key", "bindings")]
-        )
-    elif hasattr(value, "name"):
-        yield from _names(value.name)
+def _names(values: list[Any]) -> Iterator[str]:
+    """Yield the names in these values, and use the list up."""
+    while values:
+        if not (value := values.pop()):
+            continue
+        if isinstance(value, str):
+            yield value
+        elif isinstance(value, list | tuple | set):
+            values += value
+        elif hasattr(value, "exchange"):  # a queue, or one of its bindings
+            values += (getattr(value, name, None) for name in ("name", "exchange", "routing_key", "bindings"))
+        else:
+            values.append(getattr(value, "name", None))

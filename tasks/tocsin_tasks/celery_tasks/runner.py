@@ -253,7 +253,7 @@ class CeleryRunner(Runner):
     def _app_for(self, task: StoredStep | CeleryTask, claimed: Claimed) -> Celery:
         """Return the app of this process. Raises OtherWorkerError if the task needs another one."""
         app, _ = self._loaded()
-        own_app, needs_app = self._own_app(app), getattr(task, "needs_app", False)
+        own_app = self._own_app(app)
         name = task.routed_name if isinstance(task, StoredStep | SignatureTask) else task.name
         if isinstance(task, StoredStep):
             named_app, is_routed = task.app, task.signature is None
@@ -265,7 +265,7 @@ class CeleryRunner(Runner):
         self._directory.check(claimed, own_app, name, app=named_app, has_task=has_task, has_queue=is_routed)
         if own_app is None and not self._settings.has_broker:
             raise OtherWorkerError(_NEEDS_ANY_BROKER.format(name))
-        if own_app is None and needs_app and not is_routed:
+        if own_app is None and getattr(task, "needs_app", False) and not is_routed:
             raise OtherWorkerError(_NEEDS_APP.format(name))
         if (
             isinstance(task, StoredStep)
