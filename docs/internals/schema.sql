@@ -105,7 +105,7 @@ CREATE TABLE triggers (
 -- (_NEXT_RUN_IN); store/transitions/edits.py (LIVE_TIMES, RESUME); store/transitions/queueing.py (WITHDRAW_PLACES);
 -- store/transitions/workflows.py (STOP_CHILDREN); store/workflows/lost_requests.py (HAS_LOST_REQUEST);
 -- store/workflows/messages.py (_IS_WAITING); store/workflows/retries.py (_END_BACKOFFS); store/workflows/sql.py
--- (CONTINUE); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
+-- (HAND_OVER); store/workflows/waits.py (_WORKFLOWS, _PENDING); celery_beat/django_state.py (_JOBS).
 CREATE INDEX triggers_job ON triggers (partition_id, job_id);
 
 -- One row for each scheduled time, manual start, workflow and activity, with its current attempt.

@@ -106,10 +106,11 @@ async def _spans(page: Page, *filters: tuple[str, Any]) -> tuple[list[Any], list
 
 async def act(page: Page) -> Response:
     """Send a message to a workflow, retry its activities, or pause, resume, cancel, terminate or reset it."""
-    form = {name: str(value) for name, value in (await page.form()).items()}
+    fields = await page.form()
+    form = {name: str(value) for name, value in fields.items()}
     action, key, path = form.get("action", ""), form.get("key", ""), _path(page)
     if action == "reset":
-        return await _reset(page, form)
+        return await _reset(page, form, [str(name) for name in fields.getlist("repeat")])
     if action in _NOTICES:
         reason = (
             {"reason": form["reason"]} if form.get("reason") and action not in ("resume", "retry-now") else {}
@@ -129,14 +130,14 @@ async def act(page: Page) -> Response:
     return await show(page, await page.api.get(path), form=form, answer=answer)
 
 
-async def _reset(page: Page, form: Mapping[str, str]) -> Response:
-    """Reset a workflow. If the repair would repeat none of its failed calls, ask about these first."""
+async def _reset(page: Page, form: Mapping[str, str], functions: list[str]) -> Response:
+    """Reset a workflow. If the last repair has stopped, or this one would repeat no failed call, ask first."""
     event, key, path = form.get("event", ""), form.get("key", ""), _path(page)
-    if not event and "failed" not in form and (calls := (await page.api.get(f"{path}/reset"))["failedCalls"]):
-        principal, run_id = await page.api.get("/whoami"), page.request.path_params["run_id"]
-        return await page.show("workflow_repair.html", principal, calls=calls, run_id=run_id)
+    if not event and "failed" not in form and (question := await _repair_question(page)):
+        return question
     body = {"reason": "reset in the console", **({"event": int(event[:10])} if event.isdecimal() else {})}
     body |= {"repeatFailed": True} if form.get("failed") == "repeat" else {}
+    body |= {"repeat": functions} if functions else {}
     try:
         new_run = await page.api.send("POST", f"{path}/reset", body, key=key)
     except RefusedError as error:
@@ -146,6 +147,23 @@ async def _reset(page: Page, form: Mapping[str, str]) -> Response:
             raise
         return page.redirect(f"runs/{newer}", "workflow-continued-before")
     return page.redirect(f"runs/{new_run['runId']}", "workflow-continued")
+
+
+async def _repair_question(page: Page) -> Response | None:
+    """Render the choices that a repair needs, if any."""
+    path, run_id = f"{_path(page)}/reset", page.request.path_params["run_id"]
+    plan = await page.api.get(path)
+    if plan["withheldCalls"]:
+        error = (await page.api.get(_path(page)))["error"]
+        withheld = {calls["name"] for calls in plan["withheldCalls"]}
+        functions = sorted(withheld) + sorted({calls["name"] for calls in plan["finishedCalls"]} - withheld)
+        values = {"error": error, "withheld": withheld, "functions": functions}
+        return await page.show("workflow_stop.html", await page.api.get("/whoami"), run_id=run_id, **values)
+    if plan["failedCalls"]:
+        finished = (await page.api.get(path, [("repeatFailed", True)]))["finishedCalls"]
+        values = {"calls": plan["failedCalls"], "finished": finished}
+        return await page.show("workflow_repair.html", await page.api.get("/whoami"), run_id=run_id, **values)
+    return None
 
 
 async def _send(page: Page, kind: str, form: Mapping[str, str]) -> Any:

@@ -622,18 +622,28 @@ def reset(
             "--repeat-failed", help="Also repeat the failed calls whose errors the code has caught."
         ),
     ] = False,
+    repeat: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--repeat",
+            metavar="FUNCTION",
+            help="Let finished calls of this function run again if their arguments have changed; repeatable.",
+        ),
+    ] = None,
     reason: Reason = None,
+    yes: Yes = False,
     output: ChangeOutput = None,
     server: Server = None,
 ) -> int:
     """Continue a workflow after its failure, without repeating finished work. It gets a new run; the old one ends."""
-    body = {"event": event, "reason": reason, "repeatFailed": repeat_failed}
+    body = {"event": event, "reason": reason, "repeatFailed": repeat_failed, "repeat": repeat}
     with Client(server) as client:
-        run = client.post(
-            _path(client, workflow, "/reset"), {name: value for name, value in body.items() if value}
-        )
+        path = _path(client, workflow, "/reset")
+        if repeat_failed and not repairs.confirm_failed_calls(client, path, yes=yes):
+            return 1
+        run = client.post(path, {name: value for name, value in body.items() if value})
         note(f"reset {workflow}")
-        is_repaired = event is not None or repairs.report(client, workflow, run)
+        is_repaired = event is not None or repairs.report(client, workflow, run, repeat or ())
         _print_run(client, run, output or Format.NAME)
     return 0 if is_repaired else 1
 

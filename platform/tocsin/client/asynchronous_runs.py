@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, overload
 
 from pydantic import PrivateAttr
@@ -12,7 +12,7 @@ from tocsin.client import payloads, wire
 from tocsin.client.results import LogLine, StreamItem
 from tocsin.client.wire import workflow_path
 from tocsin.clock import monotonic
-from tocsin.model.responses import CallsOut, RunOut
+from tocsin.model.responses import CallsOut, RepairOut, RunOut
 from tocsin.model.status import FINAL
 
 if TYPE_CHECKING:
@@ -70,6 +70,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     answer_id: str | None = None  # ID of the update that was sent with the start
     repeated_calls: list[CallsOut] | None = None  # after `reset`
     failed_calls: list[CallsOut] | None = None
+    finished_calls: list[CallsOut] | None = None
     _workflow: Any = PrivateAttr(None)
     _options: dict[str, Any] = PrivateAttr({})
 
@@ -166,15 +167,36 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
         path = f"{workflow_path(self.run_id)}/retry-now"
         return self._client._run(await self._client._call("POST", path, {}))
 
+    async def preview_reset(self, *, repeat_failed: bool = False) -> RepairOut:
+        """Return the calls that `reset` would repeat, and the finished ones whose arguments may change."""
+        path = f"{workflow_path(self.run_id)}/reset"
+        return RepairOut.model_validate(
+            await self._client._call("GET", path, params={"repeatFailed": repeat_failed})
+        )
+
     async def reset(
-        self, event: int | None = None, reason: str | None = None, *, repeat_failed: bool = False
+        self,
+        event: int | None = None,
+        reason: str | None = None,
+        *,
+        repeat_failed: bool = False,
+        repeat: Sequence[str] = (),
     ) -> AsyncWorkflowRun[R]:
         """Continue the workflow in a new run: after its failure, or before the input with the number `event`.
 
         The new run lists its `repeated_calls`. If there are none, it lists and warns of the `failed_calls` whose
-        errors the code has caught. `repeat_failed` repeats these as well.
+        errors the code has caught. `repeat_failed` repeats these as well. The new run fails before it would make one
+        of its `finished_calls` with other arguments, unless `repeat` names the function.
         """
-        fields = {"event": event, "reason": reason, **({"repeatFailed": True} if repeat_failed else {})}
+        options = {
+            "repeatFailed": repeat_failed,
+            "repeat": [repeat] if isinstance(repeat, str) else list(repeat),
+        }
+        fields = {
+            "event": event,
+            "reason": reason,
+            **{name: value for name, value in options.items() if value},
+        }
         body = await self._client._call("POST", f"{workflow_path(self.run_id)}/reset", fields)
         return self._client._workflow_run(body, self._workflow)
 

@@ -154,3 +154,18 @@ class CallsOut(Out):
     )
     count: int
     error: str | None = Field(description="Error of the last call that has failed.")
+
+
+class RepairOut(Out):
+    """Calls of a repair, also those of children. Each list has at most 100 functions."""
+
+    repeated_calls: list[CallsOut] = Field(description="Calls that are executed again; empty with `event`.")
+    failed_calls: list[CallsOut] = Field(
+        description="If a failed workflow repeats no call: the calls that `repeatFailed` would repeat."
+    )
+    finished_calls: list[CallsOut] = Field(
+        [],
+        description="Calls that have finished after the failure. If their arguments change, the repair stops, "
+        "unless `repeat` or `repeatFailed` lets them run again.",
+    )
+    withheld_calls: list[CallsOut] = Field([], description="Calls before which the last repair has stopped.")

@@ -129,7 +129,7 @@ class HandlerError(DeterminismError):
 
 
 class RepeatError(TocsinError):
-    """Request after a repair that may repeat finished work with other arguments."""
+    """Refusal of a request by a repair before release 0.7.0, which the replay of that history raises again."""
 
 
 class ReadOnlyError(TocsinError):

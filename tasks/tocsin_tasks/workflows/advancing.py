@@ -219,11 +219,11 @@ def _sealed(workflow_task: WorkflowTask, values: Values) -> WorkflowTask:
 
 
 def _enforce_limits(workflow: Execution) -> list[Event]:
-    """End a workflow that has passed its deadline or has too many events; return the new events."""
+    """End a workflow at its deadline, its limit of events or the stop of its repair; return the new events."""
     if workflow.ended:
         return []
     if workflow.deadline is not None and workflow.deadline <= clock.now():
         return workflow.give_up(TOO_LATE)
     if workflow.chapter_events > MAX_EVENTS:
         return workflow.give_up(_TOO_LONG.format(events=workflow.chapter_events))
-    return []
+    return workflow.stop_repair_if_due(clock.now())

@@ -178,10 +178,10 @@ def _with_late_signals(events: Sequence[Event], unread: Sequence[Event]) -> list
 
 
 def requested(events: Sequence[Event]) -> dict[int, Event]:
-    """Return the activities and children to execute, by their numbers: not dropped again, and no earlier calls."""
+    """Return the activities and children to execute, by their numbers: not dropped, reused or withheld."""
     requests: dict[int, Event] = {}
     for event in events:
-        if event.kind in REQUESTS and not event.data.get("reused"):
+        if event.kind in REQUESTS and not (event.data.get("reused") or "withheld" in event.data):
             requests[event.seq] = event
         elif gives_up(event) or event.kind in ENDS_OF_REQUESTS.values():
             requests.pop(event.seq, None)

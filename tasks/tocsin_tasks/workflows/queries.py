@@ -70,9 +70,10 @@ async def answer_from_history(
     name = page.history[0].data.get("name") or function
     workflow = Execution(reader.catalog.workflow(name), str(key))
     workflow.events = page.first - 1
-    history = page.history[:-1] if page.history[-1].data.get("cut") else page.history
+    is_cut = bool(page.history[-1].data.get("cut"))
+    history = page.history[:-1] if is_cut else page.history
     try:
-        await reader.code.replay(workflow, history, reader.progressed)
+        await reader.code.replay(workflow, history, reader.progressed, open_end=is_cut)
     except ShardUnavailableError:
         raise
     except Exception as error:

@@ -126,9 +126,12 @@ class Restorer:
         script = page.inbox[0].data
         if script["isWholeChapter"]:
             first = Event(kind=Kind.STARTED, at=clock.now(), data=script["steps"][0]["data"])
-            return self._new(script["event"] - 1, first), NewInput(page.inbox, page.queries)
-        workflow = self._new(page.first - 1, page.history[0])
-        await self._code.replay(workflow, page.history, self._reader.progressed)
+            workflow = self._new(script["event"] - 1, first)
+            workflow.keep_history()
+        else:
+            workflow = self._new(page.first - 1, page.history[0])
+            workflow.keep_history()
+            await self._code.replay(workflow, page.history, self._reader.progressed)
         return workflow, NewInput(page.inbox, page.queries)
 
     async def _catch_up(self, workflow: Execution, page: HistoryPage) -> bool:

@@ -26,7 +26,7 @@ Start = Callable[..., tuple[str, str]]
 def worker(served: Console) -> Iterator[None]:
     """Provide a worker with the workflows of these tests, in a pool of its own."""
     process = served.platform.worker(
-        TOCSIN_WORKFLOWS="workflows.charges,workflows.stuck,workflows.streaming",
+        TOCSIN_WORKFLOWS="workflows.charges,workflows.stuck,workflows.streaming,workflows.payroll",
         SHOP_URL=served.receiver.url,
         PYTHONPATH=str(APPS),
         TOCSIN_POOLS=POOL,
@@ -78,7 +78,8 @@ def test_repair_offers_the_failed_calls_that_it_would_keep(console: Console, wor
     )["runId"]
     page = console.open(f"runs/{run}")
     page.get_by_role("button", name="Continue from the failure").click()
-    expect(page.get_by_role("row").last).to_contain_text("ConnectionError: the bank is <unreachable>")
+    expect(page.locator("table.calls").first).to_contain_text("ConnectionError: the bank is <unreachable>")
+    expect(page.locator("main")).to_contain_text("these finished calls run again")
     assert accessibility_faults(page) == []
     page = console.open(f"runs/{run}")  # the check has opened a menu that covers the button
     page.get_by_role("button", name="Continue from the failure").click()
@@ -86,6 +87,29 @@ def test_repair_offers_the_failed_calls_that_it_would_keep(console: Console, wor
     expect(page).not_to_have_url(re.compile(run))
     assert _charges(console, order) == 1
     assert console.platform.client.get(f"/workflows/{order}").json()["status"] == "succeeded"
+
+
+@pytest.mark.slow
+def test_stopped_repair_asks_which_functions_may_run_again(console: Console, worker: None) -> None:
+    month, platform = f"payroll-{uuid4().hex[:8]}", console.platform
+    body = {"workflow": "workflows.payroll.payroll", "args": [month], "id": month, "pool": POOL}
+    platform.wait_for_end(platform.client.post("/workflows", json=body).json()["runId"])
+    run = platform.wait_for_end(platform.client.post(f"/workflows/{month}/reset", json={}).json()["runId"])[
+        "runId"
+    ]
+    page = console.open(f"runs/{run}")
+    page.get_by_role("button", name="Continue from the failure").click()
+    expect(page.locator("pre.error")).to_contain_text("before workflows.payroll.pay('<Ada>', 1)")
+    assert accessibility_faults(page) == []
+    page = console.open(f"runs/{run}")  # the check has opened a menu that covers the button
+    page.get_by_role("button", name="Continue from the failure").click()
+    page.get_by_label("workflows.payroll.pay").check()
+    page.get_by_role("button", name="Continue", exact=True).click()
+    expect(page).not_to_have_url(re.compile(run))
+    assert (
+        platform.wait_for_end(platform.client.get(f"/workflows/{month}").json()["runId"])["status"]
+        == "succeeded"
+    )
 
 
 @pytest.mark.slow

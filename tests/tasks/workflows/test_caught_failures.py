@@ -59,7 +59,9 @@ def test_reset_names_the_command_that_repeats_the_failed_calls(incidents):
     assert code == ("has failed again" in messages)  # on a busy machine, the command does not see the end
     assert "incomplete" in incidents.outcome(run_id.strip())
     code, run_id, messages = tocsin(*re.search("run: tocsin (.*)", messages)[1].split(), **env)
-    assert (code, messages) == (0, "reset loop\nrepeats workflows.pipelines.load\n")
+    announcement, _, report = messages.partition("reset loop\n")
+    assert announcement.endswith("instead:\n  workflows.pipelines.load (2 calls)\n")
+    assert (code, report.splitlines()[0]) == (0, "repeats workflows.pipelines.load")
     assert incidents.outcome(run_id.strip()) == "loaded"
 
 

@@ -183,14 +183,11 @@ def test_task_that_was_in_its_finally_block_is_repaired_as_well(incidents: Incid
 
 
 @pytest.mark.slow
-def test_cleanup_with_new_arguments_needs_a_second_reset(incidents: Incidents) -> None:
+def test_cleanup_with_the_time_in_its_arguments_is_not_repeated(incidents: Incidents) -> None:
     incidents.worker()
-    _fail(incidents, "fee_with_the_time")
-    ledger = incidents.ledger("fee_with_the_time")
-    assert "If that is harmless, reset the workflow again" in _repair(incidents, "fee_with_the_time")
-    assert [line.split()[0] for line in ledger.lines()] == ["debit", "fee", "credit"]
-    assert _repair(incidents, "fee_with_the_time") == "credit"
-    assert [line.split()[0] for line in ledger.lines()] == ["debit", "fee", "credit", "fee"]
+    assert _repair(incidents, _fail(incidents, "fee_with_the_time")) == "credit"
+    lines = incidents.ledger("fee_with_the_time").lines()
+    assert [line.split()[0] for line in lines] == ["debit", "fee", "credit"]
 
 
 @pytest.mark.slow
@@ -231,12 +228,11 @@ def test_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
 @pytest.mark.slow
 def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incidents) -> None:
     incidents.worker()
-    new = incidents.post(f"/{_fail(incidents, 'changed_amount')}/reset")["runId"]
-    assert "could be executed twice" in incidents.platform.wait(lambda: incidents.platform.run(new)["error"])
-    assert "could be executed twice" in _repair(incidents, _fail(incidents, "batch_with_new_ids"))
-    assert "could be executed twice" in _repair(incidents, "batch_with_new_ids")
-    for tag in ("changed_amount", "batch_with_new_ids"):
-        assert sum(line.startswith("pay") for line in incidents.ledger(tag).lines()) == 1
+    for name in ("changed_amount", "batch_with_new_ids"):
+        _fail(incidents, name)
+        for _ in range(2):
+            assert "may repeat the finished call" in _repair(incidents, name)
+        assert sum(line.startswith("pay") for line in incidents.ledger(name).lines()) == 1
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 from pydantic import Field
 from sqlalchemy import Connection
@@ -10,11 +11,13 @@ from sqlalchemy import Connection
 from tocsin.errors import Problem
 from tocsin.ids import RunKey
 from tocsin.model.duration import Document, Flag, Whole
-from tocsin.model.responses import CallsOut, Out, RunOut
+from tocsin.model.responses import CallsOut, RepairOut, RunOut
 from tocsin.model.status import RunStatus
 from tocsin.store.workflows import repair_plans, resets
+from tocsin.store.workflows.consent import Consent
 from tocsin.store.workflows.repair_plans import Plan, PlannedCall
-from tocsin_api.http.query import MAX_INTEGER
+from tocsin_api.http.query import MAX_INTEGER, Query
+from tocsin_api.http.query import Flag as QueryFlag
 from tocsin_api.http.request import KEY_PROBLEMS, Call, Operation
 from tocsin_api.http.responses import ApiResponse, Json, as_json, invalid, serialize
 from tocsin_api.routes.runs import run_view
@@ -39,18 +42,19 @@ class ResetBody(Document):
         False,
         description="Also repeat the failed calls whose errors the code has caught, or that have one attempt.",
     )
+    repeat: list[str] = Field(
+        [],
+        max_length=MAX_LISTED_CALLS,
+        description="Functions whose finished calls run again if their arguments have changed. "
+        "The repair stops before such a call of any other function.",
+    )
     reason: str | None = Field(None, max_length=500, description="Free-text reason.")
 
 
-class RepairOut(Out):
-    """Calls of a repair, also those of children."""
+class RepairQuery(Query):
+    """Options of the repair."""
 
-    repeated_calls: list[CallsOut] = Field(
-        description=f"Calls that are executed again, of at most {MAX_LISTED_CALLS} functions; empty with `event`."
-    )
-    failed_calls: list[CallsOut] = Field(
-        description="If a failed workflow repeats no call: the calls that `repeatFailed` would repeat."
-    )
+    repeat_failed: QueryFlag = Field(False, description="As in the body of the reset.")
 
 
 class ResetOut(RepairOut, RunOut):
@@ -59,18 +63,17 @@ class ResetOut(RepairOut, RunOut):
 
 def preview(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/reset"""
-    return as_json(serialize(RepairOut, **_lists(_plan(call, repeats_failed=False))))
+    plan = _plan(call, repeats_failed=call.query_as(RepairQuery).repeat_failed)
+    return as_json(serialize(RepairOut, **_lists(plan)))
 
 
 def reset(call: Call) -> ApiResponse:
     """POST /workflows/{workflowId}/reset"""
     body: ResetBody = call.body
-    if body.repeat_failed and body.event:
+    if body.event and (body.repeat_failed or body.repeat):
+        name = "repeatFailed" if body.repeat_failed else "repeat"
         raise invalid(
-            "#/repeatFailed",
-            "conflicting_fields",
-            "event and repeatFailed are both set",
-            "keep one of the two",
+            f"#/{name}", "conflicting_fields", f"event and {name} are both set", "keep one of the two"
         )
     plan = Plan() if body.event else _plan(call, repeats_failed=body.repeat_failed)
     fields = _lists(plan)
@@ -82,10 +85,11 @@ def reset(call: Call) -> ApiResponse:
             Problem(pointer="#/repeatFailed", code="nothing_repeated", detail=detail, fix=fix)
         ]
 
+    failed = plan.failed_requests if body.repeat_failed else {}
+    consent = Consent(functions=body.repeat, repeats_failed=body.repeat_failed, failed=failed)
+
     def work(conn: Connection, key: RunKey) -> ApiResponse:
-        new = resets.reset(
-            conn, key, body.event, body.reason, failed=plan.failed_requests if body.repeat_failed else None
-        )
+        new = resets.reset(conn, key, body.event, body.reason, consent=consent)
         return as_json(
             run_view(call.read_run(conn, new), ResetOut, **fields), 202, {"location": f"/v1/workflows/{new}"}
         )
@@ -96,14 +100,19 @@ def reset(call: Call) -> ApiResponse:
 def _plan(call: Call, *, repeats_failed: bool) -> Plan:
     """Return the plan, from transactions of its own, because children can be in other shards."""
     run = at_run(call, call.read_run, call.transaction)
-    plan = repair_plans.read(call.settings.shards, run.key, lists_failures=repeats_failed)
+    plan = repair_plans.read(call.settings.shards, run.key, repeats_failed=repeats_failed)
     if repeats_failed:
-        return Plan([*plan.repeated, *plan.failed], [], plan.failed_requests)
-    return Plan(plan.repeated, plan.failed if run.row.status == RunStatus.FAILED else [])
+        return replace(plan, repeated=[*plan.repeated, *plan.failed], failed=[])
+    return plan if run.row.status == RunStatus.FAILED else replace(plan, failed=[])
 
 
 def _lists(plan: Plan) -> Json:
-    return {"repeated_calls": _grouped(plan.repeated), "failed_calls": _grouped(plan.failed)}
+    return {
+        "repeated_calls": _grouped(plan.repeated),
+        "failed_calls": _grouped(plan.failed),
+        "finished_calls": _grouped(plan.finished),
+        "withheld_calls": _grouped(plan.withheld),
+    }
 
 
 def _grouped(calls: list[PlannedCall]) -> list[Json]:
@@ -118,7 +127,8 @@ def _grouped(calls: list[PlannedCall]) -> list[Json]:
 OPERATIONS = (
     Operation(
         "previewRepair", "GET", "/workflows/{workflow_id}/reset", preview,
-        "List the calls that a reset without an event would repeat", tag="workflows", response=RepairOut,
+        "List the calls that a reset without an event would repeat", tag="workflows", query=RepairQuery,
+        response=RepairOut,
         problems=("not_found", "gone"),
     ),
     Operation(

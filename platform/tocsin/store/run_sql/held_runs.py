@@ -17,5 +17,5 @@ def hold_of(run: str) -> str:
     """
     workflow = f"coalesce({run}.own -> 'of', {run}.own -> 'parent')"
     return f"""SELECT max(i.kind) FROM workflow_inbox i
-        WHERE i.partition_id = {run}.partition_id AND i.kind IN ('cancel', 'pause')
+        WHERE i.partition_id = {run}.partition_id AND i.kind IN ('cancel', 'pause') AND i.answer IS NULL
         AND i.job_id = ({workflow} ->> 'job')::uuid AND i.scheduled_at = ({workflow} ->> 'at')::timestamptz"""

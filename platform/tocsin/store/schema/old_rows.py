@@ -99,7 +99,7 @@ RULES: dict[str, Rule] = {
     # Answers that no client has read, and unanswered queries to workflows that have ended.
     "answers": Rule(
         "workflow_inbox",
-        "at < %(now)s - interval '1 hour' AND (answer IS NOT NULL OR kind = 'query')",
+        "at < %(now)s - interval '1 hour' AND kind = 'query'",
         of_run="answer IS NOT NULL OR NOT " + _without("runs", f"{_SAME_RUN} AND o.finished_at IS NOT NULL"),
     ),
     # A reset needs the messages as long as the run exists. A child has an inbox before it has a run, and the time of

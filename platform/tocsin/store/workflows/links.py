@@ -30,6 +30,8 @@ from tocsin.store.shards.arrays import run_arguments
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions.details import WATCH_END
 from tocsin.store.workflows import lookup, messages, repairs, resets, sql, starting
+from tocsin.store.workflows.consent import Consent
+from tocsin.store.workflows.hand_over import deliver, discard_script, hand_over
 from tocsin.store.workflows.lookup import LINK
 from tocsin.store.workflows.workflow_tasks import outcome_of
 from tocsin.workflows.history.events import STOPPED, Event, Kind
@@ -96,10 +98,10 @@ class Request:
         return [event for event in self.inbox if event.kind is Kind.CANCEL]
 
     @property
-    def failed(self) -> repairs.FailedRequests:
-        """Failed requests that the repair of the parent repeats."""
+    def consent(self) -> Consent:
+        """Work that the repairs of the parent may repeat."""
         items: list[Any] = [event.data for event in self.inbox if event.kind in (Kind.CANCEL, Kind.REPAIR)]
-        return next((item["failed"] for item in items if "failed" in item), {})
+        return Consent.from_documents([item for item in items if "failed" in item])
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,25 +209,28 @@ def _repair(
 ) -> tuple[RunKey, bool]:
     """Return the run that continues the workflow of the link's earlier run, and whether the link has started it."""
     status = conn.scalar(select(runs.c.status).where(run_condition(workflow)))
-    is_finished = status == RunStatus.SUCCEEDED and not (is_starter and str(workflow) in request.failed)
+    is_finished = status == RunStatus.SUCCEEDED and not (
+        is_starter and str(workflow) in request.consent.failed
+    )
     if is_finished or (status not in (None, *FINAL) and not is_starter):
         return workflow, is_starter
     if is_starter and status is not None:
         with suppress(ConflictError):
             return resets.reset(
-                conn, workflow, None, "its parent was reset", by_parent=True, failed=request.failed
+                conn, workflow, None, "its parent was reset", by_parent=True, consent=request.consent
             ), True
     if status == RunStatus.SUCCEEDED:
         return workflow, is_starter
     if not is_starter:
         return _start(conn, link, request)
     # The workflow has no history, or another one has its ID.
-    if status not in (None, *FINAL):
-        messages.terminate(conn, workflow, "its parent was reset")
+    messages.lift_time_limit(conn)
+    repairs.end(conn, workflow, "its parent was reset")
     start = request.start.model_copy(update={"if_ended": "start"})
     successor, is_new = _start(conn, link, replace(request, start=start))
     if is_new:
-        repairs.deliver(conn, successor, repairs.unread_messages(conn, workflow))
+        deliver(conn, workflow, discard_script(conn, workflow))
+        hand_over(conn, workflow, successor)
     return successor, is_new
 
 
@@ -240,7 +245,7 @@ def _pass_on(conn: Connection, workflow: RunKey, request: Request, is_starter: b
                 is_given_up = True
                 messages.lift_time_limit(conn)
                 if is_starter and repairs.lock(conn, workflow) not in (None, *FINAL):
-                    repairs.prepare(conn, workflow, "its parent was reset", request.failed)
+                    repairs.prepare(conn, workflow, "its parent was reset", request.consent)
             elif event.kind is Kind.CANCEL and event.item != "parent":
                 messages.cancel(conn, workflow, None, event)
             elif event.kind is Kind.CANCEL:

@@ -1,4 +1,5 @@
-"""Preview of a repair: the calls that it repeats, and the failed calls whose errors it keeps. Writes nothing.
+"""Preview of a repair: the calls that it repeats, the failed calls whose errors it keeps, and the finished calls
+that it could meet with other arguments. Writes nothing.
 
 A repair keeps an error that the code has caught. An operator can have these calls repeated too; the repair then takes
 them for causes, together with the children that contain them. Cost: the last chapters of the workflow, of the
@@ -21,7 +22,8 @@ from tocsin.store.shards.arrays import key_arguments
 from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.workflows import lookup, repairs
 from tocsin.store.workflows.messages import lift_time_limit
-from tocsin.workflows.engine.repair import REFUSALS, Call, signature_of
+from tocsin.store.workflows.repairs import Preview
+from tocsin.workflows.engine.earlier_calls import Call, call_signature, has_effect, outcome_of
 from tocsin.workflows.history.events import Kind
 
 # Index: workflow_events_pkey. The history of a link has no start.
@@ -49,6 +51,8 @@ class Plan:
     repeated: list[PlannedCall] = field(default_factory=list)
     failed: list[PlannedCall] = field(default_factory=list)
     failed_requests: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
+    finished: list[PlannedCall] = field(default_factory=list)  # after the failure
+    withheld: list[PlannedCall] = field(default_factory=list)  # by the last repair
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +61,21 @@ class _Workflow:
     is_continued: bool = True  # by a plain repair
     path: tuple[tuple[RunKey, Call], ...] = ()  # requests that lead to it, with their workflows
 
+    def planned(self, call: Call) -> PlannedCall:
+        return PlannedCall(call["name"], tuple(call["name"] for _, call in self.path), call.get("error"))
 
-def read(shards: ShardMap, key: RunKey, *, lists_failures: bool) -> Plan:
-    """Return the plan. It has the failed calls with `lists_failures`, and if the repair would repeat no call."""
+
+_Previews = dict[RunKey, tuple[_Workflow, Preview]]
+
+
+def read(shards: ShardMap, key: RunKey, *, repeats_failed: bool) -> Plan:
+    """Return the plan. It has the failed calls with `repeats_failed`, and if the repair would repeat no call."""
     plan, waiting, visited = Plan(), [_Workflow(key)], set[RunKey]()
+    previews: _Previews = {}
     while waiting:
         waiting.sort(key=lambda workflow: workflow.is_continued)
         last = waiting[-1]
-        if plan.repeated and not (lists_failures or last.is_continued):
+        if (plan.repeated or plan.withheld) and not (repeats_failed or last.is_continued):
             break
         batch = {
             w.key: w
@@ -72,13 +83,41 @@ def read(shards: ShardMap, key: RunKey, *, lists_failures: bool) -> Plan:
             if (w.key.partition, w.is_continued) == (last.key.partition, last.is_continued)
         }
         visited |= batch.keys()
-        waiting += transactions.at(shards, last.key.partition, partial(_examine_all, plan, batch.values()))
+        examine = partial(_examine_all, plan, previews, batch.values())
+        waiting += transactions.at(shards, last.key.partition, examine)
         waiting = [workflow for workflow in waiting if workflow.key not in visited]
-    return plan if lists_failures or not plan.repeated else Plan(plan.repeated)
+    for workflow, preview in previews.values():
+        failed = plan.failed_requests.get(str(workflow.key), set()) if repeats_failed else set()
+        if workflow.is_continued or failed:
+            plan.finished += map(workflow.planned, _finished_after_failure(preview, failed))
+    if (plan.repeated or plan.withheld) and not repeats_failed:
+        plan.failed.clear()
+    return plan
+
+
+def _finished_after_failure(preview: Preview, failed: Collection[int]) -> list[Call]:
+    """Return the calls whose arguments may depend on the outcomes of the repeated ones."""
+    ends = (call["ended"] for call in preview.calls if call["seq"] in failed and call["ended"] is not None)
+    first_step = min([preview.first_step, *ends])
+    later = [
+        call
+        for call in preview.calls
+        if call["step"] >= first_step and (_is_child(call) or call["seq"] not in preview.continued)
+    ]
+    return [
+        call
+        for call in (*later, *preview.unreached)
+        if "withheld" not in call
+        and (_is_child(call) or (has_effect(call) and call.get("seq") not in failed))
+    ]
+
+
+def _is_child(call: Call) -> bool:
+    return bool(call["kind"] == Kind.CHILD_WANTED)
 
 
 def _examine_all(
-    plan: Plan, workflows: Collection[_Workflow], conn: Connection, _: object
+    plan: Plan, previews: _Previews, workflows: Collection[_Workflow], conn: Connection, _: object
 ) -> list[_Workflow]:
     """Add the calls of these workflows to the plan; return their children."""
     lift_time_limit(conn)
@@ -89,31 +128,39 @@ def _examine_all(
             Days.of_keys(keys).bind(_MAY_HAVE_FAILURES), key_arguments(keys)
         ).scalars()
         relevant += [group[number - 1] for number in numbers]
-    return [child for workflow in relevant for child in _examine(conn, plan, workflow)]
+    children = []
+    for workflow in relevant:
+        if not repairs.is_link(conn, workflow.key):
+            preview = repairs.preview(conn, workflow.key)
+            previews[workflow.key] = workflow, preview
+            children += _examine(plan, workflow, preview)
+        elif linked := lookup.linked_run(lookup.record_of(conn, workflow.key)):
+            children.append(replace(workflow, key=linked))
+    return children
 
 
-def _examine(conn: Connection, plan: Plan, workflow: _Workflow) -> list[_Workflow]:
-    if repairs.is_link(conn, workflow.key):
-        linked = lookup.linked_run(lookup.record_of(conn, workflow.key))
-        return [replace(workflow, key=linked)] if linked else []
-    calls, repeated = repairs.preview(conn, workflow.key)
+def _examine(plan: Plan, workflow: _Workflow, preview: Preview) -> list[_Workflow]:
+    """Add the calls of a workflow to the plan; return its children."""
+    plan.withheld += [workflow.planned(call) for call in preview.calls if "withheld" in call]
+    # Of the calls that an earlier repair has not reached, those without an outcome still wait for their repetition.
+    waiting = [call for call in preview.unreached if not outcome_of(call) and workflow.is_continued]
     # Code that retries by itself has made a failed call again, and only the last of these calls counts.
-    last_calls = {signature_of(call["kind"], call): call["seq"] for call in calls}
-    names, children = tuple(call["name"] for _, call in workflow.path), []
-    for call in calls:
-        path, is_repeated = (
-            (*workflow.path, (workflow.key, call)),
-            workflow.is_continued and call["seq"] in repeated,
-        )
-        if not is_repeated and last_calls[signature_of(call["kind"], call)] != call["seq"]:
+    last_calls = {call_signature(call["kind"], call): call["seq"] for call in preview.calls}
+    children = []
+    for call in (*preview.calls, *waiting):
+        if "withheld" in call or not call.get("awaited", True):
             continue
-        planned = PlannedCall(call["name"], names, call.get("error"))
-        if call["kind"] == Kind.CHILD_WANTED and (child := parse_run_id(call["runId"])):
+        path = (*workflow.path, (workflow.key, call))
+        is_repeated = "seq" not in call or (workflow.is_continued and call["seq"] in preview.continued)
+        if not is_repeated and last_calls[call_signature(call["kind"], call)] != call["seq"]:
+            continue
+        if _is_child(call) and (child := parse_run_id(call["runId"])):
             children.append(_Workflow(child, is_repeated, path))
         elif is_repeated:
-            plan.repeated.append(planned)
-        if not is_repeated and "error" in call and call.get("reason") not in REFUSALS:
-            plan.failed.append(planned)
+            plan.repeated.append(workflow.planned(call))
+        # A child that an earlier repair has prepared keeps its script.
+        if not is_repeated and "error" in call and all("seq" in request for _, request in path):
+            plan.failed.append(workflow.planned(call))
             for key, request in path:
                 plan.failed_requests[str(key)].add(request["seq"])
     return children

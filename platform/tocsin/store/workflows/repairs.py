@@ -1,7 +1,7 @@
 """Preparation of a repair: the script (`workflows/engine/repair`) is stored in the inbox of the run that has ended.
 
 The run that continues it takes the script from there, with the history before it and the unread messages
-(`sql.CONTINUE`). A child that was in progress, or whose failure is a cause, is prepared in the same way, and is
+(`hand_over`). A child that was in progress, or whose failure is a cause, is prepared in the same way, and is
 continued when the repaired workflow requests it again. Cost: the last chapters of all these workflows.
 
 Weakness: if corrected code no longer requests a child, the rows in that child's inbox remain.
@@ -9,13 +9,11 @@ Weakness: if corrected code no longer requests a child, the rows in that child's
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Connection, literal_column, select, text
-from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
 from tocsin.model.policy import is_unrepeatable
@@ -26,17 +24,20 @@ from tocsin.store.schema.tables import runs, workflow_inbox
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import lookup, workflow_tasks
+from tocsin.store.workflows.consent import Consent
+from tocsin.store.workflows.hand_over import deliver, set_cancellation_aside, take_script
 from tocsin.store.workflows.messages import history, key_parameters, send, table_key
 from tocsin.store.workflows.sql import REPAIR_ITEM, repair_policy
+from tocsin.workflows.engine.earlier_calls import OUTCOME, Call, has_effect, outcome_of
 from tocsin.workflows.engine.identity import first_run_of
-from tocsin.workflows.engine.repair import OUTCOME, REPEATED_CLEANUP, REPEATED_WORK, Call, outcome_of
+from tocsin.workflows.engine.repair import REFUSALS
+from tocsin.workflows.engine.repetitions import REPAIR_STOPPED
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import (
     BY_PARENT,
     ENDINGS,
     ENDS_OF_REQUESTS,
     INPUTS,
-    MESSAGES,
     NUMBERED,
     REQUESTS,
     Event,
@@ -45,13 +46,12 @@ from tocsin.workflows.history.events import (
     without,
 )
 from tocsin.workflows.messages import listed_in
-from tocsin.workflows.values.exact_json import from_text, with_text
+from tocsin.workflows.values.exact_json import from_text
 
-# Requests that a repair repeats although they are no causes: their numbers by the run ID of their workflow.
-FailedRequests = Mapping[str, Collection[int]]
 _NOT_REPEATED = (
     "(the reset has not repeated it, because it has one attempt; a reset with --repeat-failed does)"
 )
+_STOPS = (REPAIR_STOPPED, *REFUSALS)
 _IS_LINK = runs.c.own["task"]["workflow"]["name"].astext == lookup.LINK
 _INTERRUPTED = {
     "reason": Reason.CANCELLED.value,
@@ -95,6 +95,8 @@ class _Request:
     call: Call
     step: int
     run_id: str  # of the run that it has become, if any; that of `call` may be an earlier one
+    after: int = 0  # number of the child that it reaches, or else of the request that had ended last
+    refused: int | None = None  # step in which a repair has stopped at it
     dropped: int | None = None
     ended: int | None = None
     is_stopped: bool = False  # the code has waited for its end after it was dropped
@@ -113,6 +115,21 @@ class _Causes:
     handled: set[int] = field(default_factory=set)  # requests whose failures other tasks were still handling
     side_effects: set[int] = field(default_factory=set)  # to call again
 
+    @property
+    def first_step(self) -> int:
+        """Number of the first step from which the new run may differ."""
+        return min(self.raised | self.opened | self.withheld)
+
+
+@dataclass(frozen=True, slots=True)
+class Preview:
+    """Calls of a workflow, each with its recorded outcome and the steps that requested (`step`) and `ended` it."""
+
+    calls: list[Call] = field(default_factory=list)
+    continued: set[int] = field(default_factory=set)  # numbers of those that a repair repeats or continues
+    unreached: list[Call] = field(default_factory=list)  # of earlier runs
+    first_step: int = 0
+
 
 def lock(conn: Connection, key: RunKey) -> str | None:
     """Lock a workflow, so that it stores no events and receives no messages; return its status."""
@@ -122,15 +139,10 @@ def lock(conn: Connection, key: RunKey) -> str | None:
 
 def end(conn: Connection, key: RunKey, reason: str) -> bool:
     """Lock a workflow and terminate it, but keep an unread cancellation; return whether it had ended before."""
-    status = lock(conn, key)
-    cancels = workflow_inbox.delete().where(table_key(workflow_inbox, key), workflow_inbox.c.kind == "cancel")
-    requests = conn.execute(cancels.returning(workflow_inbox)).mappings().all()
-    if status in (None, *FINAL):
+    if lock(conn, key) in (None, *FINAL):
         return True
+    set_cancellation_aside(conn, key)
     cancellation.cancel(conn, key, reason)
-    for request in requests:
-        if request["item"] != "parent":
-            conn.execute(workflow_inbox.insert().values(request))
     return False
 
 
@@ -145,20 +157,25 @@ def has_script(conn: Connection, key: RunKey) -> bool:
     return conn.execute(inbox.where(workflow_inbox.c.kind == Kind.REPAIR.value)).first() is not None
 
 
-def preview(conn: Connection, key: RunKey) -> tuple[list[Call], set[int]]:
-    """Return the awaited calls with their recorded outcomes, and the numbers of those that a repair continues."""
+def preview(conn: Connection, key: RunKey) -> Preview:
+    """Return the calls of a workflow's last chapter as a repair would see them."""
     if not (steps := _last_chapter(history(conn, key))):
-        return [], set()
-    requests, _, causes = _analyse(conn, key, steps, ())
-    first = min(causes.raised | causes.opened | causes.withheld)
-    awaited = {
+        return Preview()
+    requests, unreached, causes = _analyse(conn, key, steps, ())
+    first = causes.first_step
+    needed = {
         seq: request
         for seq, request in requests.items()
-        if request.call.get("awaited", True) and (request.dropped is None or request.dropped >= first)
+        if request.dropped is None or request.dropped >= first
     }
-    calls = [dict(request.call) for request in awaited.values()]
-    _add_outcomes(conn, key, awaited, causes, lambda _: True)
-    return calls, {seq for seq, request in awaited.items() if not outcome_of(request.call)}
+    calls = [request.call | {"step": request.step, "ended": request.ended} for request in needed.values()]
+    _add_outcomes(conn, key, needed, causes, lambda _: True)
+    continued = {
+        seq
+        for seq, request in needed.items()
+        if request.call.get("awaited", True) and not outcome_of(request.call)
+    }
+    return Preview(calls, continued, unreached, first)
 
 
 def _analyse(
@@ -176,6 +193,13 @@ def _analyse(
             causes.failed.add(seq)
             causes.requested.add(seq)
             causes.withheld.add(step)
+    for request in requests.values():
+        if "withheld" in request.call:
+            causes.opened.add(request.step)
+        if request.refused is not None:
+            causes.withheld.add(request.refused)
+        if (earlier := requests.get(request.after)) and request.call.keys() & {"volatile", "child"}:
+            request.call["after"] = earlier.call["runId"]
     return requests, calls, causes
 
 
@@ -183,35 +207,30 @@ def _ending(steps: Sequence[_Step]) -> Event | None:
     return next((event for event in steps[-1].decisions if event.kind in ENDINGS), None)
 
 
-def prepare(conn: Connection, key: RunKey, reason: str, failed: FailedRequests) -> bool:
+def prepare(conn: Connection, key: RunKey, reason: str, consent: Consent) -> bool:
     """End a workflow and store its script, unless it has one; return whether it has done any work."""
     if is_link(conn, key):
-        return _stop_link(conn, key, reason, failed)
+        return _stop_link(conn, key, reason, consent)
     has_ended = end(conn, key, reason)
     if has_script(conn, key):
+        _extend_script(conn, key, reason, consent)
         return True
     steps = _last_chapter(history(conn, key))
     if not steps:
         return False
     ending = _ending(steps)
-    requests, calls, causes = _analyse(conn, key, steps, failed.get(str(key), ()))
-    first = min([*causes.raised, *causes.opened, *causes.withheld, *_correctable_steps(requests, causes)])
+    requests, calls, causes = _analyse(conn, key, steps, consent.failed.get(str(key), ()))
+    _pass_to_children(conn, calls, reason, consent)
+    first = min([causes.first_step, *_correctable_steps(requests, causes)])
     for seq in causes.handled:
         requests[seq].call["failed"] = True
-    confirmed = {
-        entry.call["name"] for entry in requests.values() if entry.call.get("reason") == REPEATED_CLEANUP
-    }
-    calls = [
-        without(call, "volatile") if call["name"] in confirmed and "cleanup" in call else call
-        for call in calls
-    ]
     unsettled = {seq: request for seq, request in requests.items() if not _is_settled(request, first)}
-    _add_outcomes(conn, key, unsettled, causes, lambda child: prepare(conn, child, reason, failed))
+    _add_outcomes(conn, key, unsettled, causes, lambda child: prepare(conn, child, reason, consent))
     calls += [
         entry.call | ({"step": entry.step} if entry.step >= first else {}) for entry in unsettled.values()
     ]
     script = _script(steps, first, causes, requests.values()) | {
-        "calls": calls,
+        "calls": [consent.marked(call, causes.first_step) for call in calls],
         "hasEnded": has_ended,
         "from": str(key),
     }
@@ -219,47 +238,41 @@ def prepare(conn: Connection, key: RunKey, reason: str, failed: FailedRequests) 
         [Event(kind=kind, at=ending.at, data=data) for kind, data in listed_in(ending.data)] if ending else []
     )
     deliver(conn, key, [Event(kind=Kind.REPAIR, at=steps[-1].input.at, data=from_json(script)), *late])
+    executed = {seq for seq, request in requests.items() if "withheld" not in request.call}
     return (
-        not requests.keys() <= causes.failed
-        or any(call.get("hasWork") for call in calls)
-        or steps[0].input.kind is Kind.CONTINUED
+        not executed <= causes.failed or any(map(has_effect, calls)) or steps[0].input.kind is Kind.CONTINUED
     )
 
 
-def _stop_link(conn: Connection, link: RunKey, reason: str, failed: FailedRequests) -> bool:
+def _extend_script(conn: Connection, key: RunKey, reason: str, consent: Consent) -> None:
+    """Add the consent of a later repair to a script that no worker has begun."""
+    if not consent or (repair := take_script(conn, key)) is None:
+        return
+    script: dict[str, Any] = dict(repair.data)
+    _pass_to_children(conn, script["calls"], reason, consent)
+    script["calls"] = [consent.marked(call, script["firstCause"]) for call in script["calls"]]
+    deliver(conn, key, [replace(repair, data=from_json(script))])
+
+
+def _pass_to_children(conn: Connection, calls: Iterable[Call], reason: str, consent: Consent) -> None:
+    """Give the consent to the children that an earlier repair has prepared."""
+    for call in calls if consent else ():
+        if call.get("hasWork") and (child := parse_run_id(call["runId"])):
+            prepare(conn, child, reason, consent)
+
+
+def _stop_link(conn: Connection, link: RunKey, reason: str, consent: Consent) -> bool:
     """Ask a link to prepare its workflow, which may be in another shard; return whether it has started one."""
-    request = {"reason": reason, "failed": {run: sorted(seqs) for run, seqs in failed.items()}}
+    request = {"reason": reason, **consent.document()}
     if lock(conn, link) not in (None, *FINAL):
         # The workflow must not clean up for the end of its parent, because it may be continued.
         columns = workflow_inbox.c
         by_parent = (columns.kind == Kind.CANCEL.value, columns.item == "parent")
         conn.execute(workflow_inbox.delete().where(table_key(workflow_inbox, link), *by_parent))
         send(conn, link, Kind.CANCEL, REPAIR_ITEM, request)
-    elif failed:  # for the next run of the link
+    if consent:  # for the next run of the link
         deliver(conn, link, [Event(kind=Kind.REPAIR, at=database_now(conn), data=from_json(request))])
     return lookup.linked_run(lookup.record_of(conn, link)) is not None
-
-
-def unread_messages(conn: Connection, key: RunKey) -> list[Event]:
-    """Return the signals and updates in the inbox of a workflow, in their order."""
-    columns = workflow_inbox.c
-    unread = workflow_inbox.select().where(table_key(workflow_inbox, key), columns.kind.in_(sorted(MESSAGES)))
-    return [
-        Event(kind=Kind(row.kind), at=row.at, data=from_json(from_text(row.data)))
-        for row in conn.execute(unread.order_by(columns.at, columns.item))
-    ]
-
-
-def deliver(conn: Connection, key: RunKey, events: Sequence[Event]) -> None:
-    """Insert events into the inbox of a workflow, with distinct times, which keep them in this order."""
-    rows: list[dict[str, Any]] = []
-    for n, event in enumerate(events):
-        at: datetime = max(event.at, rows[-1]["at"] + timedelta(microseconds=1)) if rows else event.at
-        item = event.data["id"] if event.kind is Kind.UPDATE else f"{n:06}"
-        rows.append({"kind": event.kind.value, "item": item, "at": at, "data": with_text(event.data)})
-    run = {"partition_id": key.partition, "job_id": key.job_id, "scheduled_at": key.scheduled_at}
-    if rows:
-        conn.execute(insert(workflow_inbox).on_conflict_do_nothing(), [run | row for row in rows])
 
 
 def _last_chapter(events: Sequence[tuple[int, Event]]) -> list[_Step]:
@@ -281,6 +294,7 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
     requests: dict[int, _Request] = {}
     earlier: dict[str, Call] = {}
     run_id = steps[0].input.data.get("run") or steps[0].input.data.get("seed", str(key))
+    last_ended = 0
     for n, step in enumerate(steps):
         for event in (step.input, *step.decisions):
             earlier |= {call["runId"]: call for call in event.data.get("calls", ())}
@@ -290,17 +304,26 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
             elif event.kind in REQUESTS:
                 own_id = own_run_id(run_id, event.seq)
                 call = {"runId": own_id, "kind": event.kind.value} | without(event.data, "reused", "more")
-                requests[event.seq] = _Request(call, request.step if request else n, own_id)
+                call["at"] = request.call["at"] if request else event.at.isoformat()
+                after = request.after if request else event.data.get("child", last_ended)
+                requests[event.seq] = _Request(call, request.step if request else n, own_id, after)
             elif request and event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
                 request.dropped, request.is_stopped = n, "waits" in event.data
+            elif request and event.kind in ENDS_OF_REQUESTS.values() and event.data.get("reason") in _STOPS:
+                request.refused = n
+                request.call |= {"withheld": ""} if event.data["reason"] in REFUSALS else {}
             elif request and event.kind in ENDS_OF_REQUESTS.values() and request.ended is None:
                 request.ended = n
+                last_ended = event.seq
                 request.call |= (
                     outcome_of(event.data) if request.dropped is None or "result" in event.data else {}
                 )
     for request in requests.values():
         call = earlier.pop(request.call["runId"], {})
-        request.call |= outcome_of(call) if request.ended is None else {}
+        if call.get("reason") in REFUSALS:
+            request.call["withheld"] = ""
+        elif request.ended is None:
+            request.call |= outcome_of(call)
     return requests, [call for call in earlier.values() if "seq" not in call]
 
 
@@ -415,8 +438,6 @@ def _add_outcomes(
         is_requested = seq in causes.requested
         if row is not None and row.status == RunStatus.SUCCEEDED and not is_requested:
             call |= _outcome(row)
-        elif recorded.get("reason") == REPEATED_WORK:
-            call |= recorded
         elif call["kind"] == Kind.CHILD_WANTED:
             child = own_run(key, seq) if row is not None else parse_run_id(call["runId"])
             assert child is not None
@@ -440,7 +461,7 @@ def _final_failure(conn: Connection, call: Call, recorded: dict[str, Any]) -> di
     Without `repeatable`, the run of the idempotency key decides. If that run is missing, a recorded failure stays.
     """
     key = parse_run_id(first_run_of(call))
-    if key is None or recorded.get("repeatable") or recorded.get("reason") == REPEATED_CLEANUP:
+    if key is None or recorded.get("repeatable"):
         return {}
     columns: Any = select(literal_column(repair_policy("runs")).label("retry_policy"), runs.c.started_at)
     if (row := conn.execute(columns.where(run_condition(key))).first()) is None:
@@ -467,7 +488,7 @@ def _script(
     return {
         "event": steps[first].number,
         "deadline": deadline_in(step.input for step in steps),
-        "firstCause": min(causes.raised | causes.opened | causes.withheld),
+        "firstCause": causes.first_step,
         "isWholeChapter": first == 0,
         "chapter": steps[0].input.data.get("chapter", 1),
         "seq": max(copied, default=steps[0].input.data.get("after", 0)),

@@ -24,12 +24,12 @@ from tocsin.store.runs.manual import key_of, run_condition
 from tocsin.store.schema import days
 from tocsin.store.schema.tables import jobs, runs, workflow_events
 from tocsin.store.shards.arrays import run_arguments
-from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.store.transitions import creation, details
-from tocsin.store.workflows import lookup, repairs, sql
+from tocsin.store.workflows import lookup, repairs
+from tocsin.store.workflows.consent import NO_CONSENT, Consent
+from tocsin.store.workflows.hand_over import deliver, discard_script, hand_over
 from tocsin.store.workflows.messages import history, key_parameters, lift_time_limit, table_key
-from tocsin.store.workflows.task_writes import continuation_arguments
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import ENDINGS, INPUTS, MESSAGES, Event, Kind
 from tocsin.workflows.messages import listed_in
@@ -51,12 +51,12 @@ def reset(
     reason: str | None,
     *,
     by_parent: bool = False,
-    failed: repairs.FailedRequests | None = None,
+    consent: Consent = NO_CONSENT,
 ) -> RunKey:
     """Start a new run with a copy of the history before `event`, and return its key.
 
     Without `event`, or with the number of the event that ended the workflow, the workflow is repaired. A repair
-    `by_parent` also continues a workflow that its parent has cancelled. `failed` is from `repair_plans`.
+    `by_parent` also continues a workflow that its parent has cancelled.
 
     Raises ConflictError `no_reset_point` or `workflow_id_taken`.
     """
@@ -77,7 +77,7 @@ def reset(
     _refuse_second_run(conn, key, live, is_repair=first_omitted is None)
     if first_omitted is None and not by_parent:
         _refuse_cancelled(conn, key)
-    if failed is not None and not by_parent and repairs.has_script(conn, key):
+    if consent.repeats_failed and not by_parent and repairs.has_script(conn, key):
         raise ConflictError(
             f"no worker has begun the last repair of workflow {key}, so its failed calls are not known yet",
             code="no_reset_point",
@@ -89,12 +89,11 @@ def reset(
     stands_for = (run.stands_for or key.scheduled_at) if run.own is None else None
     driver(conn).execute(details.MARK_RESET, run_arguments(new) | values | {"stands_for": stands_for})
     if first_omitted is None:
-        repairs.prepare(conn, key, reason, failed or {})
-        statement = Days.of_keys([key]).bind(sql.CONTINUE)
-        driver(conn).execute(statement.encode(), continuation_arguments([(key, new)]))
+        repairs.prepare(conn, key, reason, consent)
     else:
         repairs.end(conn, key, reason)
         _repeat(conn, key, new, first_omitted)
+    hand_over(conn, key, new)
     return new
 
 
@@ -183,7 +182,7 @@ def _continue_detached(conn: Connection, old: RunKey) -> RunKey:
 
 
 def _repeat(conn: Connection, old: RunKey, new: RunKey, first_omitted: int) -> None:
-    """Give `new` the history before an input, and the signals and accepted updates from there on."""
+    """Give `new` the history before an input, and return the later signals and accepted updates to the old inbox."""
     conn.execute(
         _COPY, key_parameters(old) | {"new_job": new.job_id, "new": new.scheduled_at, "event": first_omitted}
     )
@@ -191,12 +190,11 @@ def _repeat(conn: Connection, old: RunKey, new: RunKey, first_omitted: int) -> N
     refused = {
         event.data["id"] for event in omitted if event.kind is Kind.UPDATED and event.data.get("refused")
     }
-    messages = [event for event in omitted if event.kind in MESSAGES]
+    messages = [event for event in omitted if event.kind in MESSAGES] + discard_script(conn, old)
     for ending in (event for event in omitted if event.kind in ENDINGS):
         messages += [Event(kind=kind, at=ending.at, data=data) for kind, data in listed_in(ending.data)]
     messages = [event for event in messages if event.data.get("id") not in refused]
-    messages += repairs.unread_messages(conn, old)
-    repairs.deliver(conn, new, sorted(messages, key=lambda event: event.at))
+    deliver(conn, old, sorted(messages, key=lambda event: event.at))
     is_open: EventData = {"open": True} if omitted[0].kind in ENDINGS else {}
     data: EventData = {"from": str(old), "to": str(new), "event": first_omitted, **is_open}
-    repairs.deliver(conn, new, [Event(kind=Kind.RESET, at=database_now(conn), data=data)])
+    deliver(conn, new, [Event(kind=Kind.RESET, at=database_now(conn), data=data)])

@@ -141,14 +141,15 @@ FROM unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::times
 REPAIR_ITEM = "repair"  # of the cancellation that stops a link for a repair; it stays with the link's old run
 
 # Index: workflow_inbox_pkey, workflow_events_pkey. Gives new runs the script, the history before it and the unread messages of
-# the runs that they continue; see `repairs`. A child that had begun does not wait for its delay again. Index: triggers_job.
-CONTINUE = f"""
+# the runs that they continue; see `hand_over`. A child that had begun does not wait for its delay again. Index: triggers_job.
+HAND_OVER = f"""
 WITH moved AS (
     DELETE FROM workflow_inbox i
     USING unnest(%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[], %(new_jobs)s::uuid[],
                  %(new_times)s::timestamptz[]) AS k (partition_id, job_id, scheduled_at, new_job, new_at)
     WHERE i.partition_id = k.partition_id AND i.job_id = k.job_id AND i.scheduled_at = k.scheduled_at
       AND i.kind IN ('repair', 'signal', 'update', 'cancel') AND (i.kind, i.item) <> ('cancel', '{REPAIR_ITEM}')
+      AND (i.kind, i.item) <> ('cancel', 'parent')
     RETURNING i.*, k.new_job, k.new_at, CASE i.kind WHEN 'repair' THEN (i.data ->> 'event')::int4 END AS first_omitted
 ), copied AS (
     INSERT INTO workflow_events (partition_id, job_id, scheduled_at, number, kind, at, data)

@@ -17,7 +17,7 @@ from tocsin.store.shards.arrays import array, bytes_array, key_arguments, text_a
 from tocsin.store.shards.async_connections import Connection, execute_long
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import creation, details, workflows
-from tocsin.store.workflows import sql, streams
+from tocsin.store.workflows import hand_over, sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.history.events import GIVEN_UP, STOPPED, Kind
 from tocsin.workflows.values.exact_json import outline_of, task_with_text, with_text
@@ -51,8 +51,7 @@ async def store(
         arguments = key_arguments([key for key, _ in children]) | child_arguments(workflow_tasks, children)
         await conn.execute(days.bind(creation.START_CHILDREN), arguments)
         if continued := continued_children(children):
-            old_days = Days.of_keys([old for old, _ in continued])
-            await conn.execute(old_days.bind(sql.CONTINUE), continuation_arguments(continued))
+            await conn.execute(*hand_over.statement(continued))
         ended = {keys[n - 1] for n, status, _ in stored if status in FINAL}
         ended_partitions = {key.partition for key in ended}
         if parents := {key for key, _ in children if key.partition in ended_partitions} - ended:
@@ -136,15 +135,6 @@ def continued_children(children: Sequence[tuple[RunKey, ChildRun]]) -> list[tupl
         for key, child in children
     )
     return [(old, new) for old, new in pairs if old is not None and old != new]
-
-
-def continuation_arguments(pairs: Sequence[tuple[RunKey, RunKey]]) -> dict[str, Any]:
-    """Return the arguments of CONTINUE for these old and new runs."""
-    new = key_arguments([new for _, new in pairs])
-    return key_arguments([old for old, _ in pairs]) | {
-        "new_jobs": new["jobs"],
-        "new_times": new["scheduled_times"],
-    }
 
 
 def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:

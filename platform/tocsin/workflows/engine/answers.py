@@ -1,7 +1,7 @@
 """Sources of the answers that workflow code gets in place of new ones.
 
 `Record` has the answers in the history. `Answers` is the mode in which the code runs: live, in a `Replay` of that
-history, or in the script of a repair (`repair.Script`).
+history, in the script of a repair (`repair.Script`), or in its rehearsal (`rehearsal.Rehearsing`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,12 @@ from tocsin.workflows.engine.identity import KEY_FIELDS
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import INPUTS, Event, Kind, without
 
-ID_FIELDS = (*KEY_FIELDS, "origin", "reused")  # data of a request that a replay takes from the history
+ID_FIELDS = (
+    *KEY_FIELDS,
+    "origin",
+    "reused",
+    "withheld",
+)  # data of a request that a replay takes from the history
 
 
 class Record:
@@ -79,8 +84,8 @@ class Answers:
         """Return whether the workflow has a patch that the history lacks."""
         return False
 
-    def request(self, kind: Kind, request: dict[str, Any], seq: int, run_id: str) -> dict[str, Any] | None:
-        """Return the earlier call that a request repeats, or its refusal. `run_id` is that of a new call."""
+    def request(self, kind: Kind, request: dict[str, Any], seq: int) -> dict[str, Any] | None:
+        """Remove and return the call of a script that a request repeats."""
         return None
 
     def timer(self, fire_at: str, seq: int) -> None:

@@ -18,17 +18,20 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple, NoReturn, Self, TypeVar, Unpack
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run, own_run_id, parse_run_id
+from tocsin.model.policy import is_unrepeatable
 from tocsin.workflows import children, messaging
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
-from tocsin.workflows.engine.answers import LIVE, Record
+from tocsin.workflows.engine.answers import LIVE, Answers, Record
+from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature, digest_of, outcome_of
 from tocsin.workflows.engine.identity import CallKeys, current_update
-from tocsin.workflows.engine.repair import REFUSALS, EarlierCalls, digest_of, identify, signature_of
+from tocsin.workflows.engine.repair import REFUSALS, ids_of
+from tocsin.workflows.engine.repetitions import RepetitionGuard
 from tocsin.workflows.engine.timers import Timers
 from tocsin.workflows.errors import (
     ActivityError,
@@ -128,7 +131,8 @@ class Decisions(ABC):
         """Reset the state for a new chapter."""
         self._pending: dict[int, Pending] = {}
         self._timers, self._keys = Timers(), CallKeys()
-        self._earlier_calls = EarlierCalls((), self._classes)
+        self.earlier_calls = EarlierCalls((), self._classes)
+        self.guard = RepetitionGuard()
         self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
         # Cancelled requests whose ends the code waits for, by the number of the input that has cancelled them.
         self._stopping: dict[int, dict[int, StoppableFuture]] = defaultdict(dict)
@@ -149,7 +153,7 @@ class Decisions(ABC):
 
     @property
     def _compares_values(self) -> bool:
-        return not self._answers.is_live or bool(self._earlier_calls)
+        return not self._answers.is_live or bool(self.earlier_calls)
 
     def _note_classes(self, contents: Contents) -> None:
         """Keep the classes in a value that may be compared with a recorded one."""
@@ -161,6 +165,10 @@ class Decisions(ABC):
         if self._compares_values:
             self._classes.note_input(value)
         return value
+
+    def continue_in(self, mode: Answers) -> None:
+        """Change the source of the code's answers."""
+        self._answers = mode
 
     @property
     def is_replaying(self) -> bool:
@@ -201,8 +209,8 @@ class Decisions(ABC):
 
     @property
     def wakes_at(self) -> datetime | None:
-        """Time at which the next timer fires or the deadline ends the workflow."""
-        times = [at for at in (self._timers.earliest, self.deadline) if at is not None]
+        """Time at which the next timer fires or a deadline ends the workflow."""
+        times = [at for at in (self._timers.earliest, self.deadline, self.guard.deadline) if at is not None]
         return None if self.ended else min(times, default=None)
 
     @property
@@ -211,8 +219,8 @@ class Decisions(ABC):
         return [pending.request for pending in self._pending.values()]
 
     def awaits(self, seq: int) -> bool:
-        """Return whether the activity or child of this number is pending."""
-        return seq in self._pending
+        """Return whether the activity or child of this number is pending, and no repair has stopped at it."""
+        return seq in self._pending and seq not in self.guard.stops
 
     def with_current_arguments(self, recorded: Event) -> Event:
         """Return a pending request of the history; arguments that it lacks are those of the replayed code."""
@@ -437,45 +445,61 @@ class Decisions(ABC):
         self._await(event, handle, request.function)
         return handle
 
-    def _decide_request(self, kind: Kind, fields: dict[str, Any]) -> Event:
+    def _decide_request(
+        self, kind: Kind, fields: dict[str, Any], options: ActivityOptions | None = None
+    ) -> Event:
         self.may_decide()
         self.within_limit(fields, f"the arguments of {fields['name']}")
         seq = self._seq + 1
         if self._is_volatile:
             fields["volatile"] = True
-        if self._answers.is_repair or self._earlier_calls:
-            self._identify(kind, fields, seq)
+        is_new = seq > self._record.last_request
+        is_repaired = self._answers.is_repair or bool(self.earlier_calls)
+        earlier = self._identify(kind, fields, seq) if is_repaired else None
         self.loop.causes.work_started()
         if ids := self._record.ids.get(seq, {}):
             self._keys.reserve(ids)
-        elif self.origin and seq > self._record.last_request:
+        elif self.origin and is_new:
             ids = self._new_key(kind, fields, seq)
-        return self.decide(kind, **fields, **ids)
+        request = self.decide(kind, **fields, **ids)
+        if "withheld" in ids:
+            self.guard.note_withheld(request)
+        elif is_repaired:
+            is_repeatable = options is not None and _is_repeatable(options)
+            self.guard.note_request(request, earlier, is_new=is_new, is_repeatable=is_repeatable)
+        return request
 
     def _new_key(self, kind: Kind, fields: dict[str, Any], seq: int) -> dict[str, Any]:
         """Return the fields that identify new work."""
         reset_run = None if self.own_run_id == self._seed else self.own_run_id
         place = current_update.get() or self.chapter
-        key = self._keys.new(self.origin, reset_run, place, signature_of(kind, fields))
+        key = self._keys.new(self.origin, reset_run, place, call_signature(kind, fields))
         if kind is Kind.CHILD_WANTED:
             return {"origin": key}
         return {"runId": key, "firstRun": str(own_run(self._own_key, seq)) if self._own_key else ""}
 
-    def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> None:
-        """Give a request in or after a repair the run and the outcome of the earlier call that it repeats."""
-        request = fields | {"cleanup": self.loop.causes.cleanup()}
-        new = {"seq": seq, "runId": own_run_id(self.own_run_id, seq)}
-        if call := identify(
-            self._answers, self._earlier_calls, kind, request, new, self._record.ids.get(seq, {})
-        ):
-            self._record.ids[seq], outcome = call
-            if outcome:
-                self._outcomes[seq] = outcome
+    def _identify(self, kind: Kind, fields: dict[str, Any], seq: int) -> Call | None:
+        """Return the earlier call that a request repeats, and give the request its key and its outcome."""
+        request = fields | {"cleanup": self.loop.causes.cleanup(), "at": self.now}
+        ids = self._record.ids
+        if seq <= self._record.last_request:
+            call = self.earlier_calls.take_recorded(ids.get(seq, {}).get("runId", ""), request)
+        elif self._answers.is_repair:
+            call = self._answers.request(kind, request, seq)
+        else:
+            call = self.earlier_calls.take(kind, request)
+        if call is None:
+            return None
+        ids.setdefault(seq, ids_of(call))
+        # A script has the outcomes of its calls among its steps.
+        if "reused" in ids[seq] and outcome_of(call) and not self._answers.is_repair:
+            self._outcomes[seq] = outcome_of(call)
+        return call
 
     def _request(
         self, returns: Callable[..., Any] | None, fields: dict[str, Any], options: ActivityOptions
     ) -> asyncio.Future[Any]:
-        request = self._decide_request(Kind.ACTIVITY_WANTED, fields)
+        request = self._decide_request(Kind.ACTIVITY_WANTED, fields, options)
         stop = partial(self._stop, request.seq)
         future = StoppableFuture(self.loop, stop) if options.wait_for_stop else self.loop.create_future()
         self._await(request, future, returns)
@@ -589,8 +613,24 @@ class Decisions(ABC):
         return self._random
 
     def uuid4(self) -> uuid.UUID:
-        """Return a random UUID that is the same in each replay."""
+        """Return a random UUID that is the same in each replay.
+
+        New work after a repair gets a recorded one, because the generator's next numbers belong to earlier calls.
+        """
+        if not (self._read_only or self._is_in_condition) and self._needs_recorded_uuid():
+            return uuid.UUID(self._decide_note(self._recorded_uuid()))
         return uuid.UUID(int=self.random.getrandbits(128), version=4)
+
+    def _needs_recorded_uuid(self) -> bool:
+        recorded = self._record.note_after(self._input_number, self._seq + 1)
+        if (note := self._answers.next_note(recorded)) and note.get("of") == "uuid4":
+            return True
+        is_new = not (self._answers.is_repair or (self._answers.is_replay and self.is_replaying))
+        return is_new and self.earlier_calls.keeps_next_number
+
+    def _recorded_uuid(self) -> EventData:
+        note = self._record.notes.get(self._seq + 1) or self._answers.note(None) or {}
+        return {"value": note.get("value") or str(uuid.uuid4()), "of": "uuid4"}
 
     def patched(self, change: str, *, is_deprecated: bool = False) -> bool:
         """Return whether this workflow has a change of its code; see `workflow.patched`."""
@@ -689,6 +729,11 @@ class Decisions(ABC):
             self.may_decide()
             values = self._decide_note(self._note(complete) | {"of": function.__name__})
         return self._note_input(data.unpack(function, values))
+
+
+@lru_cache(1000)
+def _is_repeatable(options: ActivityOptions) -> bool:
+    return not is_unrepeatable(options.retry_policy.model_dump(mode="json", by_alias=True))
 
 
 def _within_limit(value: T, subject: str, limit: int) -> T:

@@ -33,10 +33,13 @@ from tocsin.workflows import messages
 from tocsin.workflows.definitions import Workflow, caller, calling_workflow
 from tocsin.workflows.engine.answers import ID_FIELDS, LIVE, Replay
 from tocsin.workflows.engine.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending, Position
+from tocsin.workflows.engine.earlier_calls import EarlierCalls, outcome_of
 from tocsin.workflows.engine.identity import key_fields
 from tocsin.workflows.engine.mailbox import Mailbox
 from tocsin.workflows.engine.memory import reachable_bytes
-from tocsin.workflows.engine.repair import EarlierCalls, Script, corrected_key, outcome_of
+from tocsin.workflows.engine.rehearsal import rehearse
+from tocsin.workflows.engine.repair import Script, corrected_key
+from tocsin.workflows.engine.repetitions import REPAIR_STOPPED, Forecast
 from tocsin.workflows.engine.stacks import short_stacks
 from tocsin.workflows.engine.timers import is_limit
 from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError, describe
@@ -87,6 +90,8 @@ class Execution(Decisions):
         self.successor: str | None = None  # that chapter has begun, so this execution has `ended`
         self.arguments_error: str | None = None  # why the function has refused the arguments of the chapter
         self.was_handed_over = False  # another release has begun the chapter
+        self._history: list[Event] | None = None  # of the chapter, while a repair may need a rehearsal
+        self._rehearsal: Execution | None = None
 
     def _clear(self, now: float = 0.0) -> None:
         super()._clear(now)
@@ -101,7 +106,8 @@ class Execution(Decisions):
     @property
     def progress(self) -> int:
         """Number that grows while the code takes decisions, up to the limit of a history; any thread."""
-        return self.events + min(len(self._decided), MAX_EVENTS)
+        rehearsal = self._rehearsal
+        return self.events + min(len(self._decided), MAX_EVENTS) + (rehearsal.progress if rehearsal else 0)
 
     @property
     def chapter_events(self) -> int:
@@ -198,11 +204,14 @@ class Execution(Decisions):
             raise self._differs("a repeated signal", None)
         position = (self.events, self.began, self.began_before, self.workflow_id, self.origin)
         candidates, errors = [self.mailbox.delivered_names | delivered], list[DeterminismError]()
+        keeps_history = self._history is not None or any(event.kind is Kind.RESET for event in events)
         for names in islice(candidates, _MAX_REPLAYS if is_new else 1):
             if errors:
                 self.close()
                 Execution.__init__(self, self.workflow, self.own_run_id)
                 self.events, self.began, self.began_before, self.workflow_id, self.origin = position
+            if is_new and keeps_history:
+                self.keep_history()
             self.mailbox.delivered_names = names
             try:
                 yield from self._replay_events(events, open_end)
@@ -267,9 +276,11 @@ class Execution(Decisions):
         A timer that expired before an input fires first, however late the worker is. Inputs after the end of the
         workflow are ignored.
         """
+        self._resolve_doubts()
         new_events = self._take_decided()  # see `replay`
         if not self._compares_values:
             self._classes.forget_inputs()
+            self._history = None
         inputs = _with_early_messages(inputs)
         if self.mailbox.postponed or any(event.precedes for event in inputs):
             opening = list(takewhile(lambda event: event.kind in _OPENINGS, inputs))
@@ -329,6 +340,7 @@ class Execution(Decisions):
             self.mailbox.mark_signals(event)
         self._count(event)
         self._apply(event)
+        self._resolve_doubts()
         return [event, *self._take_decided()]
 
     def _pass_outcomes(self) -> list[Event]:
@@ -369,9 +381,16 @@ class Execution(Decisions):
         if event.kind is Kind.CONTINUED:
             self.began_before, self.began = self.began, self.events
             self.chapter_bytes = 0
+            self._history = None if self._history is None else []
         self.chapter_bytes += event.size
+        if self._history is not None:
+            self._history.append(event)
 
     # Repairs; see `repair`.
+
+    def keep_history(self) -> None:
+        """Prepare for a repair; called before the first event."""
+        self._history = []
 
     def repair(
         self, script: Mapping[str, Any], reset: Event, inbox: Sequence[Event] = (), precedes: int = 0
@@ -379,9 +398,9 @@ class Execution(Decisions):
         """Pass the steps of a script and then the reset; return the events to add to the copied history.
 
         The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
-        Raises RepeatError.
         """
         self._answers = progress = Script(script, self.own_run_id, reset.at.isoformat(), self._classes)
+        self.earlier_calls = progress.calls
         self.mailbox.refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
         events, steps = self._take_decided(), deque(script["steps"])
         while not self.ended:
@@ -412,6 +431,49 @@ class Execution(Decisions):
         timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
         reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
         return [*events, *self._step(reset), *self._pass_outcomes()]
+
+    def _resolve_doubts(self) -> None:
+        """Withhold the requests that may repeat finished work; see `repetitions`."""
+        guard = self.guard
+        is_last_step = self.ended or self.is_finishing
+        # The rest of a script may still reach the earlier calls.
+        if not (guard.doubts or guard.stops) or (self._answers.is_repair and not is_last_step):
+            return
+        if self.mailbox.is_joined and not self.ended:
+            return
+        for request in guard.resolve(self.earlier_calls, None if is_last_step else self._rehearse):
+            if request.seq in self._pending:  # a reset has requested it again
+                self._pending[request.seq].request.data["withheld"] = request.data["withheld"]
+        guard.forget_dropped(self._pending)
+        if guard.stops and self._decided and self._decided[-1].kind in (Kind.SUCCEEDED, Kind.CANCELLED):
+            self._decided.pop()
+            self.ended = False
+            self._stop_repair()
+        elif self.is_finishing and not self.ended:
+            self._settle()
+
+    def _rehearse(self) -> Forecast:
+        assert self._history is not None
+        copy = self._rehearsal = Execution(self.workflow, self.own_run_id)
+        copy.events = self.began - 1
+        copy.began = copy.began_before = self.began
+        copy.workflow_id = self.workflow_id
+        try:
+            return rehearse(copy, [*self._history, *self._decided])
+        finally:
+            self._rehearsal = None
+            copy.close()
+
+    def stop_repair_if_due(self, now: datetime) -> list[Event]:
+        """End a repair that has withheld a request, once no call is in progress; return the new events."""
+        deadline = self.guard.deadline
+        if deadline is not None and (deadline <= now or not any(map(self.awaits, self._pending))):
+            self._stop_repair()
+        return self._take_decided()
+
+    def _stop_repair(self) -> None:
+        self.decide(Kind.FAILED, **self.guard.failure(self.workflow_id))
+        self.ended = True
 
     def _pass_remaining_messages(
         self, steps: deque[dict[str, Any]], inbox: Sequence[Event], script: Script
@@ -465,6 +527,8 @@ class Execution(Decisions):
                 self._outcomes[seq] = {"reason": "cancelled", "error": STOPPED}
             elif pending is not None:
                 self._outcomes.pop(seq, None)
+                if "calls" not in reset:
+                    self.guard.stops.pop(seq, None)
                 fields = without(pending.request.data, *ID_FIELDS)
                 if reset.get("open") or "calls" in reset:
                     first_run = calls.get(seq, pending.request.data).get("runId")
@@ -476,9 +540,9 @@ class Execution(Decisions):
                 self._decided.append(self._pending[seq].request)
         for timer, at in reset.get("timers", {}).items():
             self._timers.move(int(timer), datetime.fromisoformat(at))
-        self._earlier_calls = EarlierCalls(
-            (call for call in reset.get("calls", ()) if "seq" not in call), self._classes
-        )
+        if not self._answers.is_repair:  # a script also has the resets of earlier runs
+            unreached = (call for call in reset.get("calls", ()) if "seq" not in call)
+            self.earlier_calls = EarlierCalls(unreached, self._classes)
         self.run_id = reset.get("to", self.own_run_id)
         self.deadline = _time_of(reset.get("deadline"))
 
@@ -499,6 +563,10 @@ class Execution(Decisions):
                 if is_limit(handle):
                     self.loop.causes.limit_expired(event.seq)
                 self.loop.fire(handle)
+            case Kind.CHILD_ENDED if (
+                event.seq in self._pending and event.data.get("reason") == REPAIR_STOPPED
+            ):
+                self.guard.note_stopped_child(event, self._pending[event.seq].request.data["name"])
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.pop(event.seq, None)
                 self._end(self._pending.pop(event.seq), event.data)
@@ -531,6 +599,8 @@ class Execution(Decisions):
             if self._failed_tasks:
                 self._log_failed_tasks()
             if self._next_values is None or not self.is_finishing or self._waits_for_handlers:
+                return
+            if self.guard.doubts or self.guard.stops:  # the next chapter would forget them
                 return
             self._continue(self._next_values)
             if self.has_left:

@@ -14,9 +14,9 @@ from typing import Any
 
 from tocsin.workflows import messages
 from tocsin.workflows.engine.decisions import ContinueAsNew, Decisions, Position
+from tocsin.workflows.engine.earlier_calls import digest_of
 from tocsin.workflows.engine.identity import current_update
 from tocsin.workflows.engine.read_only import changes_undone
-from tocsin.workflows.engine.repair import digest_of
 from tocsin.workflows.engine.stacks import stack_of
 from tocsin.workflows.errors import HandlerError, describe, traceback_of
 from tocsin.workflows.event_loop.loop import Closed, Interrupted

@@ -4,48 +4,32 @@ The history before the failure's first cause (`causes`) is copied and replayed a
 *script*: their inputs are passed to the code again, with their times, except for the failures that were causes. The
 code writes a new history, in which other tasks take the same decisions as before.
 
-Activities and children that are not in the copy, or have not ended in it, are *earlier calls*. A request with the
-same name and arguments is that call: it gets the recorded outcome or, if there is none, the same idempotency key.
-Calls that the script does not reach, such as those of a `finally` block, wait for their request until the chapter
-ends.
+Activities and children that are not in the copy, or have not ended in it, are `earlier_calls`. Those that the script
+does not reach, such as the calls of a `finally` block, wait for their request until the chapter ends. `repetitions`
+guards them against requests with other arguments.
 
 Arguments that are not recorded are compared by their digest. They may also differ in each replay, for example by the
 timestamps in an agent's messages, so such a call is otherwise identified by its name and its position in its step.
-
-A call is the data of its request, and:
-- `kind`; `runId`: its idempotency key, or the run of a child,
-- `result` or `error`, `reason`, `details` and `repeatable`: its outcome,
-- `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
-- `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
-- `hasWork`: it is a child that has done work.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import lru_cache
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Mapping
 from math import inf
 from typing import Any
 
 from tocsin.workflows import codec
 from tocsin.workflows.engine.answers import Answers
-from tocsin.workflows.engine.identity import hash_of, key_fields, sorted_json
-from tocsin.workflows.errors import RepeatError
+from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, digest_of, has_effect, outcome_of
+from tocsin.workflows.engine.identity import hash_of, key_fields
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Kind, without
 from tocsin.workflows.values.added_fields import RecordClasses
 
-Call = dict[str, Any]
-OUTCOME = ("result", "error", "reason", "details", "type", "repeatable")
-# Reasons of requests that a repair refuses; the next repair executes a repeated cleanup.
-REFUSALS = REPEATED_WORK, REPEATED_CLEANUP = "repeated_work", "repeated_cleanup"
+# Reasons with which releases before 0.7.0 have refused a request, in place of withholding it.
+REFUSALS = ("repeated_work", "repeated_cleanup")
 _NO_STEP: dict[str, Any] = {"number": -1, "timers": [], "notes": [], "jumps": []}
-
-
-def outcome_of(call: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the outcome of a call as data of the event that ends it; empty if it has none."""
-    return {name: call[name] for name in OUTCOME if name in call}
 
 
 def opened(script: Mapping[str, Any], open_value: Callable[[Any], Any]) -> dict[str, Any]:
@@ -61,32 +45,6 @@ def opened(script: Mapping[str, Any], open_value: Callable[[Any], Any]) -> dict[
     return codec.each(script, open_value) | {"steps": steps}
 
 
-def _changed(name: str) -> str:
-    return (
-        f"the repair stopped: the code no longer calls {name} with the arguments of the run that failed, so its work "
-        "could be executed twice. Restore that call and reset the workflow again, or repeat the work with "
-        "`tocsin workflow reset --event N`."
-    )
-
-
-_cached_json = lru_cache(maxsize=1000)(sorted_json)
-
-
-def digest_of(request: Mapping[str, Any]) -> str:
-    """Return a hash of the arguments of a request."""
-    return hash_of(request.get("args"), request.get("kwargs"))
-
-
-def _function(kind: str, request: dict[str, Any]) -> str:
-    parts = (kind, request.get("name"), request.get("task"), request.get("id"), request.get("awaited"))
-    return _cached_json(parts) if parts[2] is None else sorted_json(parts)
-
-
-def signature_of(kind: str, request: dict[str, Any]) -> str:
-    """Return a text that is the same for requests with the same function and arguments."""
-    return f"{_function(kind, request)} {request.get('digest') or digest_of(request)}"
-
-
 def corrected_key(call: Call, request: Mapping[str, Any]) -> dict[str, Any]:
     """Return the key of a call for a request with other arguments, which `activity.once` must tell apart."""
     before, now = (hash_of(call["runId"], item.get("digest") or digest_of(item)) for item in (call, request))
@@ -98,111 +56,10 @@ def _is_regular(call: Mapping[str, Any]) -> bool:
     return not (call.get("cleanup") or call.get("failed"))
 
 
-def _has_effect(call: Call) -> bool:
-    """Return whether a call has done work, or has an outcome on which the code has acted."""
-    return bool(
-        call.get("hasWork") or call.get("awaited") is False or (outcome_of(call) and not call.get("failed"))
-    )
-
-
-class EarlierCalls:
-    """Calls of the repaired run that the code has not requested again."""
-
-    def __init__(self, calls: Iterable[Call], classes: RecordClasses) -> None:
-        self._classes = classes
-        self._calls: dict[str, Call] = {}  # by `runId`
-        self._by_function: dict[str, dict[str, Call]] = defaultdict(dict)  # then by `runId`
-        self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
-        # Calls whose arguments the code may not compute again, by name and by the block that has made them.
-        self._volatile: Counter[tuple[str, str | None]] = Counter()
-        for call in calls:
-            self._calls[call["runId"]] = call
-            self._by_function[_function(call["kind"], call)][call["runId"]] = call
-            self._by_signature[signature_of(call["kind"], call)].append(call)
-            self._count(call, 1)
-
-    def _count(self, call: Call, change: int) -> None:
-        if "volatile" in call and not call.get("failed"):
-            self._volatile[call["name"], call.get("cleanup")] += change
-
-    def __bool__(self) -> bool:
-        return bool(self._calls)
-
-    def __contains__(self, call: Call) -> bool:
-        return call["runId"] in self._calls
-
-    def remaining(self) -> list[Call]:
-        """Return the calls for an event of the history."""
-        return [without(call, "seq", "step") for call in self._calls.values()]
-
-    def take(self, kind: Kind, request: dict[str, Any], step: int | None = None) -> Call | None:
-        """Remove and return the call that the request repeats, preferably one of this step.
-
-        A call of an `except` block belongs to the failure: the same call on the way to success is another one.
-        """
-        first = None
-        for call in self._by_signature.get(signature_of(kind, request)) or self._with_other_fields(
-            kind, request
-        ):
-            if call.get("cleanup") != "except" or request["cleanup"]:
-                first = first or call
-                if step is None or call.get("step") == step:
-                    return self.remove(call)
-        return first and self.remove(first)
-
-    def _with_other_fields(self, kind: Kind, request: dict[str, Any]) -> Iterator[Call]:
-        """Yield the calls whose arguments differ from those of the request only by fields of another release."""
-        if self._classes and "args" in request:
-            for call in self._by_function[_function(kind, request)].values():
-                if all(self._classes.are_same(call.get(name), request[name]) for name in ("args", "kwargs")):
-                    yield call
-
-    def remove(self, call: Call) -> Call:
-        """Remove and return a call."""
-        self._by_signature[signature_of(call["kind"], call)].remove(call)
-        del self._by_function[_function(call["kind"], call)][call["runId"]]
-        self._count(call, -1)
-        return self._calls.pop(call["runId"])
-
-    def refusal(self, request: dict[str, Any], *, only_cleanup: bool = False) -> dict[str, str]:
-        """Return the outcome of a new request that may be an earlier call with another time or random number."""
-        name = request["name"]
-        if "volatile" not in request:
-            return {}
-        if self._volatile[name, None] and not only_cleanup:
-            return {"reason": REPEATED_WORK, "error": _changed(name)}
-        if self._volatile[name, "finally"] or (request["cleanup"] and self._volatile[name, "except"]):
-            error = (
-                f"the repair stopped: {name} was executed with other arguments while the failure was handled, so its "
-                "work could be executed twice. If that is harmless, reset the workflow again."
-            )
-            return {"reason": REPEATED_CLEANUP, "error": error}
-        return {}
-
-
-def identify(
-    answers: Answers, calls: EarlierCalls, kind: Kind, request: dict[str, Any], new: Call, ids: dict[str, Any]
-) -> tuple[dict[str, Any], dict[str, Any]] | None:
-    """Return the key and the outcome to pass on for a request in or after a repair; None for an ordinary request.
-
-    `new` has the `seq` and `runId` of a new call, `ids` the recorded key. Raises RepeatError.
-    """
-    own = {"runId": new["runId"]}
-    if answers.is_repair:
-        call = answers.request(kind, request, new["seq"], own["runId"]) or own
-    elif (earlier := calls.take(kind, request)) is not None:
-        call = earlier
-    else:
-        is_allowed = "runId" in ids and "reused" not in ids  # by a later repair
-        if is_allowed or not (refusal := calls.refusal(request)):
-            return None
-        call = own | refusal
-    outcome, is_awaited = outcome_of(call), request.get("awaited", True)
-    if outcome and not is_awaited:
-        raise RepeatError(call["error"])
-    is_reused = outcome or (call is not own and not is_awaited)
-    # A script has the outcomes of its calls among its steps.
-    return key_fields(call) | ({"reused": True} if is_reused else {}), {} if answers.is_repair else outcome
+def ids_of(call: Call) -> dict[str, Any]:
+    """Return the fields of a request that repeats an earlier call. It is `reused` if nothing is left to do."""
+    is_reused = outcome_of(call) or (call.get("awaited") is False and "withheld" not in call)
+    return key_fields(call) | ({"reused": True} if is_reused else {})
 
 
 class Script(Answers):
@@ -222,7 +79,6 @@ class Script(Answers):
             (call for call in script["calls"] if "seq" not in call or "step" in call), classes
         )
         self.new_timers: set[int] = set()
-        self._first_cause: int = script["firstCause"]
         self._copied_seq: int = script["seq"]
         self._seqs: dict[int, int] = {}  # new numbers by the old ones
         self._by_step: dict[int, list[Call]] = defaultdict(list)
@@ -274,12 +130,9 @@ class Script(Answers):
         """Return the new number of a request or timer; 0 if the code has not made it again."""
         return old if old <= self._copied_seq else self._seqs.get(old, 0)
 
-    def request(self, kind: Kind, request: dict[str, Any], seq: int, run_id: str) -> Call | None:
-        """Return the earlier call for a request, or its refusal. `run_id` is that of a new call."""
+    def request(self, kind: Kind, request: dict[str, Any], seq: int) -> Call | None:
+        """Remove and return the earlier call that a request repeats."""
         call = self.calls.take(kind, request, self._step["number"]) or self._take_by_position(request)
-        if call is None and (refusal := self.calls.refusal(request, only_cleanup=True)):
-            self.attached[seq] = {"runId": run_id, **refusal}
-            return self.attached[seq]
         if call is None:
             self._new_requests[request["name"]].append(seq)
             return None
@@ -319,23 +172,11 @@ class Script(Answers):
         self._expected.discard(old)
 
     def end_step(self) -> dict[int, Call]:
-        """Return the unfinished activities whose arguments were corrected, by the numbers of the new requests.
-
-        Raises RepeatError if the code has changed finished work.
-        """
-        number = self._step["number"]
+        """Return the unfinished activities whose arguments were corrected, by the numbers of the new requests."""
         corrected: dict[str, list[Call]] = defaultdict(list)
-        for call in self._by_step[number]:
-            is_replaced = call["name"] in self._new_requests
-            if (
-                call not in self.calls
-                or call.get("cleanup")
-                or not (is_replaced or number < self._first_cause)
-            ):
-                continue
-            if _has_effect(call) and (is_replaced or not call.get("failed")):
-                raise RepeatError(_changed(call["name"]))
-            if is_replaced and call["kind"] == Kind.ACTIVITY_WANTED and not _has_effect(call):
+        for call in self._by_step[self._step["number"]]:
+            is_activity = call["kind"] == Kind.ACTIVITY_WANTED
+            if call in self.calls and is_activity and not (call.get("cleanup") or has_effect(call)):
                 corrected[call["name"]].append(call)
         replaced = {}
         for name, calls in corrected.items():

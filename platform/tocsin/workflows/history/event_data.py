@@ -109,6 +109,7 @@ class Request(Arguments, Decision, total=False):
     task: Json  # of another kind
     options: Json
     reused: bool  # it repeats a call from before a reset
+    withheld: str  # why a repair does not execute it; see `repetitions`
     # Its key; see `identity`.
     runId: str
     firstRun: str
@@ -145,7 +146,7 @@ class Noted(Decision, total=False):
 
     value: Any
     error: str
-    of: str  # the function whose arguments the value is
+    of: str  # the function whose arguments the value is, or `uuid4`
     check: int  # number of the check in its step that has refused the value
     type: str  # of the exception for a refusal
 

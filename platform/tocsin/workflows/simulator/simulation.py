@@ -22,7 +22,7 @@ from tocsin.workflows import children
 from tocsin.workflows.activity_context import ActivityContext, ActivityInfo, NoMessenger, running
 from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.definitions import Workflow
-from tocsin.workflows.engine.repair import outcome_of
+from tocsin.workflows.engine.earlier_calls import outcome_of
 from tocsin.workflows.errors import PermanentError
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import GIVEN_UP, PARENT_ENDED, REQUESTS, STOPPED, Event, Kind

@@ -1,0 +1,191 @@
+"""Calls of a repaired run that the new run has not made again. Pure.
+
+A request with the same function and arguments is that call: it gets the recorded outcome or, if there is none, the
+same idempotency key. Times in the arguments may have moved with the workflow's clock.
+
+A call is the data of its request, and:
+- `kind`; `runId`: its idempotency key, or the run of a child; `at`: the time of its request,
+- `result` or `error`, `reason`, `details` and `repeatable`: its outcome,
+- `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
+- `after`: the `runId` of the call that it has followed, or of the child that it reaches,
+- `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
+- `hasWork`: it is a child that has done work,
+- `mayRepeat`: the operator allows it to run again with other arguments.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from functools import lru_cache
+from itertools import chain
+from typing import Any
+
+from tocsin.clock import to_micros
+from tocsin.workflows.engine.argument_times import split_times
+from tocsin.workflows.engine.identity import hash_of, sorted_json
+from tocsin.workflows.history.events import Kind, without
+from tocsin.workflows.values.added_fields import RecordClasses
+
+Call = dict[str, Any]
+OUTCOME = ("result", "error", "reason", "details", "type", "repeatable")
+# Values of `mayRepeat`: the operator has named the function, or has asked for the failed calls.
+ALWAYS, IF_REPEATABLE = "always", "if_repeatable"
+
+_cached_json = lru_cache(maxsize=1000)(sorted_json)
+
+
+def outcome_of(call: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the outcome of a call as data of the event that ends it; empty if it has none."""
+    return {name: call[name] for name in OUTCOME if name in call}
+
+
+def digest_of(request: Mapping[str, Any]) -> str:
+    """Return a hash of the arguments of a request."""
+    return hash_of(request.get("args"), request.get("kwargs"))
+
+
+def call_signature(kind: str, request: Mapping[str, Any]) -> str:
+    """Return a text that is the same for requests with the same function and arguments."""
+    return f"{_function(kind, request)} {request.get('digest') or digest_of(request)}"
+
+
+def has_effect(call: Call) -> bool:
+    """Return whether a call has done work, or has an outcome on which the code has acted."""
+    if "withheld" in call:
+        return False
+    return bool(
+        call.get("hasWork") or call.get("awaited") is False or (outcome_of(call) and not call.get("failed"))
+    )
+
+
+def _function(kind: str, request: Mapping[str, Any]) -> str:
+    parts = (kind, request.get("name"), request.get("task"), request.get("id"), request.get("awaited"))
+    return _cached_json(parts) if parts[2] is None else sorted_json(parts)
+
+
+def _text_and_times(kind: str, request: Mapping[str, Any]) -> tuple[str, list[int]]:
+    return split_times(_function(kind, request) + sorted_json((request.get("args"), request.get("kwargs"))))
+
+
+def _protection(call: Call) -> tuple[str, bool, bool]:
+    """Return the name of a call, whether it is of an `except` block, and whether it may run again if repeatable."""
+    return call["name"], call.get("cleanup") == "except", call.get("mayRepeat") == IF_REPEATABLE
+
+
+class EarlierCalls:
+    """Calls of the repaired run that the code has not requested again."""
+
+    def __init__(self, calls: Iterable[Call], classes: RecordClasses) -> None:
+        self._classes = classes
+        self._calls: dict[str, Call] = {}  # by `runId`, like the inner dicts below
+        self._by_function: dict[str, dict[str, Call]] = defaultdict(dict)
+        self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
+        self._by_text: dict[str, deque[tuple[Call, list[int]]]] | None = None  # without their times
+        self._protected: dict[tuple[str, bool, bool], dict[str, Call]] = defaultdict(dict)
+        self._volatile: dict[str, Call] = {}
+        self._delays: set[int] = {0}  # microseconds by which the calls that were made again are late
+        for call in calls:
+            run_id = call["runId"]
+            self._calls[run_id] = call
+            self._by_function[_function(call["kind"], call)][run_id] = call
+            self._by_signature[call_signature(call["kind"], call)].append(call)
+            if has_effect(call) and call.get("mayRepeat") != ALWAYS:
+                self._protected[_protection(call)][run_id] = call
+            if "volatile" in call:
+                self._volatile[run_id] = call
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def __contains__(self, call: Call) -> bool:
+        return call["runId"] in self._calls
+
+    def remaining(self) -> list[Call]:
+        """Return the calls for an event of the history."""
+        return [without(call, "seq", "step") for call in self._calls.values()]
+
+    def take(self, kind: Kind, request: dict[str, Any], step: int | None = None) -> Call | None:
+        """Remove and return the call that the request repeats, preferably one of this step.
+
+        The request has its time in `at`, and its block in `cleanup`.
+        """
+        equal_calls = self._by_signature.get(call_signature(kind, request)) or chain(
+            self._with_other_fields(kind, request), self._with_other_times(kind, request)
+        )
+        first = None
+        for call in equal_calls:
+            if self._may_be_taken(call, request):
+                first = first or call
+                if step is None or call.get("step") == step:
+                    return self.take_recorded(call["runId"], request)
+        return first and self.take_recorded(first["runId"], request)
+
+    def take_recorded(self, run_id: str, request: dict[str, Any]) -> Call | None:
+        """Remove and return the call whose key a request has."""
+        if (call := self._calls.get(run_id)) is None:
+            return None
+        self._delays.add(_delay(call, request))
+        return self.remove(call)
+
+    def _may_be_taken(self, call: Call, request: dict[str, Any]) -> bool:
+        """A call of an `except` block belongs to the failure, and a call of a handle belongs to its child."""
+        if call.get("cleanup") == "except" and not request["cleanup"]:
+            return False
+        return "child" not in call or call.get("after") not in self._calls
+
+    def _with_other_fields(self, kind: Kind, request: dict[str, Any]) -> Iterator[Call]:
+        """Yield the calls whose arguments differ from those of the request only by fields of another release."""
+        if self._classes and "args" in request:
+            for call in self._by_function[_function(kind, request)].values():
+                if all(self._classes.are_same(call.get(name), request[name]) for name in ("args", "kwargs")):
+                    yield call
+
+    def _with_other_times(self, kind: Kind, request: dict[str, Any]) -> Iterator[Call]:
+        """Yield the calls whose arguments differ only by times that have moved exactly as far as the clock."""
+        text, times = _text_and_times(kind, request)
+        if not times:
+            return
+        calls = self._calls_by_text().get(text, deque())
+        while calls and calls[0][0] not in self:
+            calls.popleft()
+        for call, earlier_times in calls:
+            delays = {new - old for new, old in zip(times, earlier_times, strict=True)}
+            if call in self and delays - self._delays <= {_delay(call, request)}:
+                yield call
+
+    def _calls_by_text(self) -> dict[str, deque[tuple[Call, list[int]]]]:
+        if self._by_text is None:
+            self._by_text = defaultdict(deque)
+            for call in self._calls.values():
+                text, times = _text_and_times(call["kind"], call)
+                self._by_text[text].append((call, times))
+        return self._by_text
+
+    def remove(self, call: Call) -> Call:
+        """Remove and return a call."""
+        run_id = call["runId"]
+        self._by_signature[call_signature(call["kind"], call)].remove(call)
+        del self._by_function[_function(call["kind"], call)][run_id]
+        self._protected[_protection(call)].pop(run_id, None)
+        self._volatile.pop(run_id, None)
+        return self._calls.pop(run_id)
+
+    def endangered_by(self, request: Mapping[str, Any], *, is_repeatable: bool) -> Iterator[Call]:
+        """Yield the finished calls whose work a new request may repeat with other arguments."""
+        for is_of_except in (False, True) if request.get("cleanup") else (False,):
+            yield from self._protected[request["name"], is_of_except, False].values()
+            if not is_repeatable:
+                yield from self._protected[request["name"], is_of_except, True].values()
+
+    @property
+    def keeps_next_number(self) -> bool:
+        """Whether the next random number may belong to a call that the code cannot have reached yet."""
+        first = next(iter(self._volatile.values()), None)
+        return first is not None and first.get("after") in self._calls
+
+
+def _delay(call: Call, request: Mapping[str, Any]) -> int:
+    """Return the microseconds from a call to its new request; 0 for a call of release 0.6.0, which has no time."""
+    return to_micros(request["at"]) - to_micros(datetime.fromisoformat(call["at"])) if "at" in call else 0

@@ -1,0 +1,149 @@
+"""Guard that keeps a repair from repeating finished work with other arguments. Pure.
+
+A new request is in *doubt* while the repaired run has finished calls of the same function that the code has not made
+again. It is executed only if a `rehearsal` shows that the code makes all those calls as well. Otherwise the request
+is *withheld*, which its event records, and the repair stops. The stop of a child also stops its parent.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Container, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature
+from tocsin.workflows.history.event_data import EventData
+from tocsin.workflows.history.events import Event
+from tocsin.workflows.values.plain_json import quoted
+
+REPAIR_STOPPED = "repair_stopped"  # reason of a workflow's failure
+# A stop waits this long for calls in progress, because their interruption may leave their outcome unknown.
+STOP_GRACE = timedelta(minutes=5)
+_MAX_CALL_CHARS = 300
+
+
+@dataclass(slots=True)
+class Forecast:
+    """Requests of a rehearsal, and the earlier calls that it has not reached."""
+
+    unreached: EarlierCalls
+    path: dict[int, tuple[str, str | None]]  # name and earlier call of each request
+    signatures: set[str]  # of its new requests
+    is_followed: bool = True  # the real code has taken the same path so far
+
+    def covers(self, request: Event) -> bool:
+        """Return whether the rehearsal has made this request."""
+        return self.is_followed or call_signature(request.kind, request.data) in self.signatures
+
+
+class _Doubt(NamedTuple):
+    request: Event
+    is_repeatable: bool
+
+
+class _Stop(NamedTuple):
+    """Withheld request, or child that has stopped."""
+
+    at: datetime
+    cause: str
+    functions: list[str]
+    is_awaited: bool = True
+
+
+class RepetitionGuard:
+    """Doubts and withheld requests of one chapter, by the numbers of the requests."""
+
+    def __init__(self) -> None:
+        self.doubts: dict[int, _Doubt] = {}
+        self.stops: dict[int, _Stop] = {}
+        self.forecast: Forecast | None = None
+        self.recording: Forecast | None = None  # in a rehearsal, which has no doubts
+
+    def note_request(
+        self, request: Event, earlier: Call | None, *, is_new: bool, is_repeatable: bool
+    ) -> None:
+        """Note a request in or after a repair. `is_new` is false if the history has it."""
+        step = (request.data["name"], earlier["runId"] if earlier else None)
+        if self.recording is not None:
+            self.recording.path[request.seq] = step
+            if earlier is None or "withheld" in earlier:
+                self.recording.signatures.add(call_signature(request.kind, request.data))
+            return
+        if self.forecast is not None and self.forecast.path.get(request.seq) != step:
+            self.forecast.is_followed = False
+        if is_new and (earlier is None or "withheld" in earlier):
+            self.doubts[request.seq] = _Doubt(request, is_repeatable)
+
+    def note_withheld(self, request: Event) -> None:
+        """Note a request whose event has `withheld`."""
+        data = request.data
+        self.stops[request.seq] = _Stop(
+            request.at, data["withheld"], [data["name"]], data.get("awaited", True)
+        )
+
+    def note_stopped_child(self, end: Event, name: str) -> None:
+        """Note the end of a child whose repair has stopped."""
+        details = end.data["details"]
+        self.stops[end.seq] = _Stop(end.at, f"in the child {name} {details['cause']}", details["functions"])
+
+    def resolve(self, calls: EarlierCalls, rehearse: Callable[[], Forecast] | None) -> list[Event]:
+        """Decide all doubts, and return the requests that are now withheld. An ended chapter needs no rehearsal."""
+        doubts, self.doubts = self.doubts, {}
+        is_current = rehearse is None or bool(self.stops)
+        withheld = []
+        for doubt in doubts.values():
+            if self._endangered(doubt, calls) and not is_current and rehearse:
+                self.forecast, is_current = rehearse(), True
+            if call := self._endangered(doubt, calls):
+                doubt.request.data["withheld"] = (
+                    f"before {_call_text(doubt.request.with_arguments().data)}, which may repeat the finished call "
+                    f"{_call_text(call)} with other arguments"
+                )
+                self.note_withheld(doubt.request)
+                withheld.append(doubt.request)
+        return withheld
+
+    def _endangered(self, doubt: _Doubt, calls: EarlierCalls) -> Call | None:
+        """Return a finished call that the request may repeat."""
+        request = doubt.request
+        is_foreseen = self.forecast is not None and self.forecast.covers(request)
+        unreached = self.forecast.unreached if self.forecast and is_foreseen else calls
+        candidates = unreached.endangered_by(request.data, is_repeatable=doubt.is_repeatable)
+        return next((call for call in candidates if call in calls), None)
+
+    def forget_dropped(self, pending: Container[int]) -> None:
+        """Remove the stops of requests that the code no longer needs."""
+        self.stops = {seq: stop for seq, stop in self.stops.items() if seq in pending or not stop.is_awaited}
+
+    @property
+    def deadline(self) -> datetime | None:
+        """Time at which the repair stops although calls are in progress."""
+        return next((stop.at + STOP_GRACE for stop in self.stops.values()), None)
+
+    def failure(self, workflow_id: str) -> EventData:
+        """Return the data of the event that stops the repair."""
+        cause = next(iter(self.stops.values())).cause
+        functions = sorted({name for stop in self.stops.values() for name in stop.functions})
+        options = [word for name in functions for word in ("--repeat", name)]
+        command = shlex.join(["tocsin", "workflow", "reset", workflow_id, *options])
+        return {
+            "error": f"the repair stopped {cause}. Pass the earlier arguments in the code and reset the workflow "
+            f"again, or allow the repetition with: {command}",
+            "reason": REPAIR_STOPPED,
+            "cut": True,
+            "details": {"cause": cause, "functions": functions},
+        }
+
+
+def _call_text(call: Mapping[str, Any]) -> str:
+    """Return a call as it would appear in code."""
+    if "task" in call:
+        arguments = [f"{name}={quoted(value)}" for name, value in next(iter(call["task"].values())).items()]
+    elif "args" in call:
+        keywords = (f"{name}={quoted(value)}" for name, value in call["kwargs"].items())
+        arguments = [*map(quoted, call["args"]), *keywords]
+    else:
+        arguments = ["arguments not recorded"]
+    return f"{call['name']}({', '.join(arguments)[:_MAX_CALL_CHARS]})"

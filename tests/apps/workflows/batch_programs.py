@@ -1,0 +1,276 @@
+"""Random batches that continue after an item has failed, and raise at their end; see `test_random_batches`.
+
+Each effect is a line `effect FUNCTION WORK KEY REFERENCE` in the ledger. WORK names what a user wants done once, whatever
+the other arguments are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, dataclass
+from datetime import timedelta
+from typing import Any
+
+from tocsin import ActivityError, PermanentError, activity, workflow
+from workflows.effects import Ledger
+
+SHAPES = ("loop", "loop", "gather", "semaphore", "pool", "as_completed", "two_phases")
+PLACES = ("inline", "inline", "inline", "child", "team_child", "handle", "detached")
+# The reference of a payment. Those of the first kind are the same work with any reading of the clock.
+STABLE_REFERENCES = ("fixed", "logged", "time", "text_with_time", "expiry", "unix_time", "receipt")
+REFERENCES = (*STABLE_REFERENCES, "counter", "previous_result", "uuid", "second", "side_effect")
+SUMMARIES = ("none", "fixed", "successes", "chain", "finally")
+
+
+@dataclass
+class Batch:
+    """Items that are checked and then paid, and a summary."""
+
+    name: str
+    items: list[str]
+    failing: list[str]  # until the ledger is fixed
+    shape: str
+    at_a_time: int
+    place: str  # of each payment
+    reference: str
+    has_one_attempt: bool
+    stamps_check: bool
+    reports_failures: bool
+    summary: str
+    is_child: bool
+
+    @property
+    def may_change_arguments(self) -> bool:
+        return self.reference not in STABLE_REFERENCES or self.summary not in ("none", "fixed")
+
+    @property
+    def work(self) -> set[str]:
+        """Return the work that the batch must have done in the end."""
+        summaries = {"none": (), "chain": ("summary", "archive")}.get(self.summary, ("summary",))
+        return {f"{self.name}:{name}" for name in (*self.items, *summaries)}
+
+
+def generate(chance: random.Random) -> list[dict[str, Any]]:
+    """Return up to three batches, of which the first has a failing item."""
+    batches = []
+    for number in range(chance.choice((1, 1, 2, 3))):
+        items = list("abcdef"[: chance.randint(2, 6)])
+        is_stable = chance.random() < 0.5
+        batch = Batch(
+            name=f"b{number}",
+            items=items,
+            failing=chance.sample(items, chance.randint(0 if number else 1, 2)),
+            shape=chance.choice(SHAPES),
+            at_a_time=chance.randint(1, 3),
+            place=chance.choice(PLACES),
+            reference=chance.choice(STABLE_REFERENCES if is_stable else REFERENCES),
+            has_one_attempt=chance.random() < 0.5,
+            stamps_check=chance.random() < 0.3,
+            reports_failures=chance.random() < 0.2,
+            summary=chance.choice(SUMMARIES[:2] if is_stable else SUMMARIES),
+            is_child=chance.random() < 0.25,
+        )
+        batches.append(asdict(batch))
+    return batches
+
+
+def _record(tag: str, function: str, work: str, reference: Any) -> str:
+    text = str(reference).replace(" ", "_") or "-"
+    Ledger(tag).add(f"effect {function} {work} {activity.info().run_id} {text}")
+    return f"{function}-{work}-{len(Ledger(tag).lines())}"
+
+
+@activity
+def check(tag: str, work: str, is_failing: bool, at: str) -> str:
+    if is_failing and not Ledger(tag).is_fixed:
+        raise PermanentError("the service is down")
+    return f"receipt-{work}"
+
+
+@activity
+def pay(tag: str, work: str, reference: Any) -> str:
+    return _record(tag, "pay", work, reference)
+
+
+@activity(max_attempts=1)
+def wire(tag: str, work: str, reference: Any) -> str:
+    return _record(tag, "wire", work, reference)
+
+
+@activity
+def summarize(tag: str, work: str, content: Any) -> str:
+    return _record(tag, "summarize", work, content)
+
+
+@activity(max_attempts=1)
+def archive(tag: str, work: str, content: Any) -> str:
+    return _record(tag, "archive", work, content)
+
+
+@activity
+def report(work: str) -> None:
+    pass
+
+
+@workflow
+async def payment(tag: str, work: str, reference: Any, has_one_attempt: bool, waits: bool) -> str:
+    signals: list[bool] = []
+
+    @workflow.signal
+    def proceed() -> None:
+        signals.append(True)
+
+    await workflow.until(lambda: signals or not waits)
+    return await (wire if has_one_attempt else pay)(tag, work, reference)
+
+
+class _Execution:
+    """State of one batch."""
+
+    def __init__(self, tag: str, batch: Batch) -> None:
+        self._tag, self._batch = tag, batch
+        self._count, self._previous_result = 0, ""
+        self.paid: list[str] = []
+        self.errors: list[Exception] = []
+
+    async def run(self) -> None:
+        batch = self._batch
+        if batch.shape == "two_phases":
+            receipts = await asyncio.gather(*map(self._check, batch.items))
+            for item, receipt in zip(batch.items, receipts, strict=True):
+                await self._pay(item, receipt)
+        else:
+            await _for_each(batch, self._process)
+
+    async def _process(self, item: str) -> None:
+        await self._pay(item, await self._check(item))
+
+    async def _check(self, item: str) -> str | None:
+        batch = self._batch
+        at = workflow.now().isoformat() if batch.stamps_check else ""
+        try:
+            return await check(self._tag, f"{batch.name}:{item}", item in batch.failing, at)
+        except ActivityError as error:
+            self.errors.append(error)
+            if batch.reports_failures:
+                await report(f"{batch.name}:{item}")
+        return None
+
+    async def _pay(self, item: str, receipt: str | None) -> None:
+        if receipt is None:
+            return
+        batch, work = self._batch, f"{self._batch.name}:{item}"
+        self._count += 1
+        arguments = (self._tag, work, self._reference(receipt))
+        of_child = (*arguments, batch.has_one_attempt, batch.place == "handle")
+        match batch.place:
+            case "inline":
+                self._previous_result = await (wire if batch.has_one_attempt else pay)(*arguments)
+            case "child":
+                self._previous_result = await payment.child(*of_child)
+            case "team_child":
+                await payment.with_options(workflow_id=f"{self._tag}:{work}").child(*of_child)
+            case "handle":
+                handle = await payment.start_child(*of_child)
+                await handle.signal("proceed")
+                await handle
+            case _:
+                payment.detached(*of_child)
+        self.paid.append(item)
+
+    def _reference(self, receipt: str) -> Any:
+        references: dict[str, Callable[[], Any]] = {
+            "fixed": lambda: "salary",
+            "logged": lambda: workflow.logger.debug("%s %s", workflow.now(), workflow.random().random()),
+            "time": workflow.now,
+            "text_with_time": lambda: f"paid at {workflow.now()}",
+            "expiry": lambda: workflow.now() + timedelta(days=30),
+            "unix_time": lambda: workflow.now().timestamp(),
+            "receipt": lambda: receipt,
+            "counter": lambda: self._count,
+            "previous_result": lambda: self._previous_result,
+            "uuid": lambda: f"uuid-{workflow.uuid4()}",
+            "second": lambda: workflow.now().strftime("%H%M%S"),
+            "side_effect": lambda: workflow.side_effect(random.SystemRandom().random),
+        }
+        return references[self._batch.reference]()
+
+
+async def _for_each(batch: Batch, process: Callable[[str], Awaitable[None]]) -> None:
+    permits, waiting = asyncio.Semaphore(batch.at_a_time), list(batch.items)
+
+    async def with_permit(item: str) -> None:
+        async with permits:
+            await process(item)
+
+    async def work_off() -> None:
+        while waiting:
+            await process(waiting.pop(0))
+
+    match batch.shape:
+        case "loop":
+            await work_off()
+        case "gather":
+            await asyncio.gather(*map(process, batch.items))
+        case "semaphore":
+            await asyncio.gather(*map(with_permit, batch.items))
+        case "pool":
+            await asyncio.gather(*(work_off() for _ in range(batch.at_a_time)))
+        case _:
+            for task in asyncio.as_completed(
+                [asyncio.create_task(with_permit(item)) for item in batch.items]
+            ):
+                await task
+
+
+async def _execute(tag: str, batch: Batch) -> list[Exception]:
+    """Execute a batch and return the errors of its items."""
+    execution, work = _Execution(tag, batch), f"{batch.name}:summary"
+    try:
+        await execution.run()
+    finally:
+        if batch.summary == "finally":
+            await summarize(tag, work, len(execution.errors))
+    if batch.summary in ("fixed", "successes", "chain"):
+        document = await summarize(tag, work, "" if batch.summary == "fixed" else sorted(execution.paid))
+        if batch.summary == "chain":
+            await archive(tag, f"{batch.name}:archive", document)
+    return execution.errors
+
+
+def _raise(errors: list[Exception], passes_error_on: bool) -> None:
+    if errors:
+        raise (
+            ExceptionGroup("items have failed", errors)
+            if passes_error_on
+            else RuntimeError("items were skipped")
+        )
+
+
+@workflow
+async def one_batch(tag: str, batch: Batch, passes_error_on: bool) -> None:
+    _raise(await _execute(tag, batch), passes_error_on)
+
+
+@workflow
+async def program(tag: str, batches: list[Batch], passes_error_on: bool) -> list[str]:
+    """Execute the batches, and return the received messages in their order."""
+    received: list[str] = []
+
+    @workflow.signal
+    def note(text: str) -> None:
+        received.append(text)
+
+    errors: list[Exception] = []
+    for batch in batches:
+        try:
+            if batch.is_child:
+                await one_batch.child(tag, batch, passes_error_on)
+            else:
+                errors += await _execute(tag, batch)
+        except ActivityError as error:
+            errors.append(error)
+    _raise(errors, passes_error_on)
+    return received

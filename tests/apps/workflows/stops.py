@@ -1,0 +1,102 @@
+"""Workflows whose repair meets finished calls. The first argument of each is the tag of its ledger."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tocsin import ActivityError, PermanentError, activity, workflow
+from workflows.effects import Ledger
+from workflows.incidents import do, durable, hold, signalled
+
+
+@activity
+def check(tag: str, item: int) -> str:
+    if item % 2 == 0 and not Ledger(tag).is_fixed:
+        raise PermanentError("the service is down")
+    return f"receipt{item}"
+
+
+@activity(max_attempts=1)
+def send(tag: str, receipts: list[str]) -> None:
+    Ledger(tag).add(",".join(receipts))
+
+
+@durable
+async def sender(tag: str, receipts: list[str]) -> None:
+    await send(tag, receipts)
+
+
+async def _check_all(tag: str) -> tuple[list[str], list[BaseException]]:
+    results = await asyncio.gather(check(tag, 0), check(tag, 1), return_exceptions=True)
+    errors = [result for result in results if isinstance(result, BaseException)]
+    return [result for result in results if isinstance(result, str)], errors
+
+
+@durable
+async def summary(tag: str, shape: str = "awaited") -> None:
+    """Send the receipts of the items that have succeeded."""
+    receipts, errors = await _check_all(tag)
+
+    @workflow.query
+    def count() -> int:
+        return len(receipts)
+
+    match shape:
+        case "awaited":
+            await send(tag, receipts)
+        case "compensated":
+            try:
+                await send(tag, receipts)
+            except Exception:
+                await do(tag, "compensation")
+        case "next_to_other_work":
+            await asyncio.gather(send(tag, receipts), *([] if errors else [hold(tag, "held")]))
+        case "after_approval":
+            if not errors:
+                await signalled()()
+            await send(tag, receipts)
+        case _:
+            sender.detached(tag, receipts)
+    if errors:
+        raise errors[0]
+    if shape == "detached_before_next_chapter":
+        workflow.continue_as_new(f"{tag}-next", "detached")
+
+
+@durable
+async def parent(tag: str, has_own_id: bool) -> None:
+    child = summary.with_options(workflow_id=f"{tag}-child") if has_own_id else summary
+    try:
+        await child.child(tag)
+    except ActivityError:
+        await do(tag, "alert")
+        raise
+
+
+@durable
+async def long_loop(tag: str, items: int) -> None:
+    """Note each start of the code, and send a receipt for each item."""
+    Ledger(f"{tag}-starts").add("start")
+    errors = []
+    for item in range(items):
+        try:
+            await send(tag, [await check(tag, item)])
+        except ActivityError as error:
+            errors.append(error)
+    if errors:
+        raise ExceptionGroup("items have failed", errors)
+
+
+@durable
+async def with_identifiers(tag: str) -> None:
+    """Draw a random ID only for the items that succeed."""
+    errors = []
+    for item in range(4):
+        with suppress(ActivityError):
+            errors.append(item)
+            await check(tag, item)
+            errors.pop()
+            await send(tag, [str(item), str(workflow.uuid4())])
+    if errors or not Ledger(f"{tag}-code").is_fixed:
+        raise RuntimeError("items were skipped")

@@ -1,0 +1,140 @@
+"""A repair stops before a call that may repeat finished work, and continues with the operator's consent."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from datetime import timedelta
+
+import pytest
+
+from tests.support.command_line import tocsin
+from tests.support.patience import PATIENCE
+from tocsin import Client
+from tocsin.workflows.engine.repetitions import STOP_GRACE
+
+pytestmark = pytest.mark.slow
+
+APP = {"TOCSIN_WORKFLOWS": "workflows.stops"}
+SEND = "workflows.stops.send"
+
+
+def fail(incidents, tag, function, *args, **fields):
+    """Let a workflow fail, and end the outage."""
+    body = {"workflow": f"workflows.stops.{function}", "id": tag, "args": [tag, *args], **fields}
+    assert incidents.platform.wait_for_end(incidents.post("", **body)["runId"])["status"] == "failed"
+    incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))
+    incidents.ledger(tag).fix()
+
+
+def repair(incidents, tag, **body):
+    outcome = incidents.outcome(incidents.post(f"/{tag}/reset", **body)["runId"])
+    incidents.platform.wait(lambda: not incidents.count("finished_at IS NULL"))
+    return outcome
+
+
+def test_stop_shows_both_calls_and_the_command_that_continues(incidents):
+    incidents.worker(**APP)
+    env = {"TOCSIN_API_URL": str(incidents.platform.client.base_url)}
+    fail(incidents, "order 7", "summary")
+    code, run_id, messages = tocsin("workflow", "reset", "order 7", **env)
+    error = incidents.outcome(run_id.strip())
+    assert (
+        f"before {SEND}('order 7', ['receipt0', 'receipt1']), which may repeat the finished call "
+        f"{SEND}('order 7', ['receipt1'])"
+    ) in error
+    assert code == (error in messages)  # on a busy machine, the command does not see the end
+    assert incidents.answer(run_id.strip(), "query", "count") == 2
+    assert incidents.ledger("order 7").lines() == ["receipt1"]
+
+    code, run_id, messages = tocsin(*shlex.split(re.search("with: tocsin (.*)", error)[1]), **env)
+    assert (code, f"repeats {SEND} if the arguments have changed" in messages) == (0, True)
+    assert incidents.outcome(run_id.strip()) is None
+    assert incidents.ledger("order 7").lines() == ["receipt1", "receipt0,receipt1"]
+
+
+def test_call_with_one_attempt_runs_again_only_by_its_name(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "summary")
+    with Client(str(incidents.platform.client.base_url)) as client:
+        failed = client.workflow("order")
+        assert [calls.name for calls in failed.preview_reset(repeat_failed=True).finished_calls] == [SEND]
+        stopped = failed.reset(repeat_failed=True)
+        assert stopped.wait(PATIENCE).status == "failed"
+        assert [calls.name for calls in stopped.preview_reset().withheld_calls] == [SEND]
+        assert incidents.ledger("order").lines() == ["receipt1"]
+        assert stopped.reset(repeat=[SEND]).wait(PATIENCE).status == "succeeded"
+    assert incidents.post("/order/reset", event=2, repeat=[SEND])["status"] == 422
+
+
+def test_no_code_sees_a_stop_and_no_end_hides_it(incidents):
+    incidents.worker(**APP)
+    for shape in ("compensated", "detached", "detached_before_next_chapter"):
+        fail(incidents, shape, "summary", shape, retryPolicy={"maxAttempts": 1})
+        incidents.ledger(f"{shape}-next").fix()
+        error = repair(incidents, shape)
+        assert "the repair stopped" in error, shape
+        assert incidents.ledger(shape).lines() == ["receipt1"], shape
+        assert repair(incidents, shape, repeat=[error.split()[-1]]) is None, shape
+        assert incidents.ledger(shape).lines() == ["receipt1", "receipt0,receipt1"], shape
+
+
+def test_stop_of_a_child_stops_its_parent(sharded_incidents):
+    incidents = sharded_incidents
+    incidents.worker(**APP)
+    for has_own_id in (False, True):
+        fail(incidents, tag := f"order-{has_own_id}", "parent", has_own_id)
+        error = repair(incidents, tag)
+        assert error.startswith("the repair stopped in the child workflows.stops.summary before")
+        assert error.endswith(f"tocsin workflow reset {tag} --repeat {SEND}")
+        assert repair(incidents, tag, repeat=[SEND]) is None
+        assert incidents.ledger(tag).lines() == ["receipt1", "alert", "receipt0,receipt1"]
+
+
+def test_stop_waits_for_a_call_in_progress_also_on_another_worker(incidents):
+    first_worker = incidents.worker(**APP)
+    fail(incidents, "order", "summary", "next_to_other_work")
+    run_id = incidents.post("/order/reset")["runId"]
+    incidents.platform.wait(lambda: "held" in incidents.ledger("order").lines())
+    incidents.wait_for(run_id)
+    description = incidents.platform.client.get("/workflows/order/description").json()
+    assert description["wakesAt"] < (incidents.platform.now() + STOP_GRACE + timedelta(seconds=1)).isoformat()
+    first_worker.stop()
+    incidents.shop.receiver.release()
+    incidents.worker(**APP)
+    assert "the repair stopped" in incidents.outcome(run_id)
+    assert incidents.count("task_kind = 'activity' AND status = 'cancelled'") == 0
+    assert "receipt0,receipt1" not in incidents.ledger("order").lines()
+
+
+def test_repair_is_guarded_after_a_wait_and_shows_no_encrypted_value(incidents):
+    env = APP | {"TOCSIN_WORKFLOW_CODEC": "workflows.shop:codec"}
+    first_worker = incidents.worker(**env)
+    fail(incidents, "order", "summary", "after_approval")
+    run_id = incidents.post("/order/reset")["runId"]
+    incidents.platform.wait(lambda: incidents.count("data ? 'result'", "workflow_events") >= 4)
+    incidents.wait_for(run_id)
+    first_worker.stop()
+    incidents.worker(**env)
+    incidents.post("/order/signal", name="proceed")
+    assert f"before {SEND}(<str>, <list>)" in incidents.outcome(run_id)
+    assert incidents.count("data::text LIKE '%receipt%'", "workflow_events") == 0
+
+
+def test_one_rehearsal_serves_all_failed_items_of_a_loop(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "long_loop", 200)
+    starts = len(incidents.ledger("order-starts").lines())
+    assert repair(incidents, "order") is None
+    assert sorted(incidents.ledger("order").lines()) == sorted(f"receipt{item}" for item in range(200))
+    assert len(incidents.ledger("order-starts").lines()) - starts < 10
+
+
+def test_new_work_gets_no_random_id_of_finished_work_also_in_a_second_repair(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "with_identifiers")
+    assert "items were skipped" in repair(incidents, "order", repeatFailed=True)
+    incidents.ledger("order-code").fix()
+    assert repair(incidents, "order", repeatFailed=True) is None
+    items, identifiers = zip(*(line.split(",") for line in incidents.ledger("order").lines()), strict=True)
+    assert (sorted(items), len(set(identifiers))) == (["0", "1", "2", "3"], 4)
