@@ -56,6 +56,8 @@ async def summary(tag: str, shape: str = "awaited") -> None:
             if not errors:
                 await signalled()()
             await send(tag, receipts)
+        case "with_handle":
+            await (await sender.start_child(tag, receipts))
         case _:
             sender.detached(tag, receipts)
     if errors:

@@ -69,7 +69,7 @@ def test_call_with_one_attempt_runs_again_only_by_its_name(incidents):
 
 def test_no_code_sees_a_stop_and_no_end_hides_it(incidents):
     incidents.worker(**APP)
-    for shape in ("compensated", "detached", "detached_before_next_chapter"):
+    for shape in ("compensated", "with_handle", "detached", "detached_before_next_chapter"):
         fail(incidents, shape, "summary", shape, retryPolicy={"maxAttempts": 1})
         incidents.ledger(f"{shape}-next").fix()
         error = repair(incidents, shape)

@@ -141,7 +141,9 @@ def _examine_all(
 
 def _examine(plan: Plan, workflow: _Workflow, preview: Preview) -> list[_Workflow]:
     """Add the calls of a workflow to the plan; return its children."""
-    plan.withheld += [workflow.planned(call) for call in preview.calls if "withheld" in call]
+    plan.withheld += [
+        workflow.planned(call) for call in preview.calls if "withheld" in call and "child" not in call
+    ]
     # Of the calls that an earlier repair has not reached, those without an outcome still wait for their repetition.
     waiting = [call for call in preview.unreached if not outcome_of(call) and workflow.is_continued]
     # Code that retries by itself has made a failed call again, and only the last of these calls counts.

@@ -53,7 +53,9 @@ def call_signature(kind: str, request: Mapping[str, Any]) -> str:
 
 def has_effect(call: Call) -> bool:
     """Return whether a call has done work, or has an outcome on which the code has acted."""
-    if "withheld" in call:
+    if "withheld" in call or (
+        "child" in call and not call.get("args")
+    ):  # that only waits for a child's start
         return False
     return bool(
         call.get("hasWork") or call.get("awaited") is False or (outcome_of(call) and not call.get("failed"))

@@ -79,9 +79,8 @@ class RepetitionGuard:
     def note_withheld(self, request: Event) -> None:
         """Note a request whose event has `withheld`."""
         data = request.data
-        self.stops[request.seq] = _Stop(
-            request.at, data["withheld"], [data["name"]], data.get("awaited", True)
-        )
+        functions = [] if data.get("child") in self.stops else [data["name"]]
+        self.stops[request.seq] = _Stop(request.at, data["withheld"], functions, data.get("awaited", True))
 
     def note_stopped_child(self, end: Event, name: str) -> None:
         """Note the end of a child whose repair has stopped."""
@@ -94,15 +93,22 @@ class RepetitionGuard:
         is_current = rehearse is None or bool(self.stops)
         withheld = []
         for doubt in doubts.values():
-            if self._endangered(doubt, calls) and not is_current and rehearse:
-                self.forecast, is_current = rehearse(), True
-            if call := self._endangered(doubt, calls):
-                doubt.request.data["withheld"] = (
-                    f"before {_call_text(doubt.request.with_arguments().data)}, which may repeat the finished call "
-                    f"{_call_text(call)} with other arguments"
-                )
-                self.note_withheld(doubt.request)
-                withheld.append(doubt.request)
+            request = doubt.request
+            if (stop_of_child := self.stops.get(request.data.get("child", 0))) is not None:
+                request.data["withheld"] = (
+                    stop_of_child.cause
+                )  # a handle cannot reach a child that has not started
+            elif self._endangered(doubt, calls):
+                if rehearse and not is_current:
+                    self.forecast, is_current = rehearse(), True
+                if call := self._endangered(doubt, calls):
+                    request.data["withheld"] = (
+                        f"before {_call_text(request.with_arguments().data)}, which may repeat the finished call "
+                        f"{_call_text(call)} with other arguments"
+                    )
+            if "withheld" in request.data:
+                self.note_withheld(request)
+                withheld.append(request)
         return withheld
 
     def _endangered(self, doubt: _Doubt, calls: EarlierCalls) -> Call | None:
