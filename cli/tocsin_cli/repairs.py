@@ -13,6 +13,8 @@ from tocsin_cli.failures import Failure, note
 from tocsin_cli.terminal import confirm, interactive
 
 WAIT_SECONDS = 10  # for a repair that may stop, or fail again immediately
+SHORT_WAIT_SECONDS = 2  # for any other repair
+_STOPPED = "the repair stopped"
 MAX_PREVIEWS = 10  # of workflows that are repaired together
 
 
@@ -35,7 +37,7 @@ def confirm_failed_calls(client: Client, path: str, *, yes: bool) -> bool:
 def report(client: Client, workflow: str, run: dict[str, Any], allowed: Collection[str]) -> bool:
     """Print the calls of a new run; return False if the repair has stopped or the workflow has failed again.
 
-    Only a worker can show what the code does, so a doubtful repair is awaited for a moment. `allowed` are the
+    Only a worker can show what the code does, so the repair is awaited for a moment. `allowed` are the
     functions of `--repeat`.
     """
     for calls in run["repeatedCalls"]:
@@ -47,31 +49,43 @@ def report(client: Client, workflow: str, run: dict[str, Any], allowed: Collecti
     if not (run["repeatedCalls"] or allowed):
         note("repeats no call" + (", although these calls have failed:" if run["failedCalls"] else ""))
     _list_failed(run["failedCalls"])
-    if not (run["failedCalls"] or finished):
-        return True
-    ended = client.get(f"/workflows/{run['runId']}", waitSec=WAIT_SECONDS)
-    target = run["runId"] if parse_run_id(workflow.rpartition("@")[2]) else workflow
-    command = f"tocsin workflow reset {shlex.quote(target)}"
-    if ended["status"] == "failed":
-        _report_failure(client.get(f"/workflows/{run['runId']}/reset"), ended["error"], command)
-    elif run["failedCalls"] and ended["status"] == "succeeded":
-        note("the workflow has succeeded without them")
+    seconds = WAIT_SECONDS if run["failedCalls"] or finished else SHORT_WAIT_SECONDS
+    state = client.get(f"/workflows/{run['runId']}", waitSec=seconds)
+    target = shlex.quote(run["runId"] if parse_run_id(workflow.rpartition("@")[2]) else workflow)
+    command, error = f"tocsin workflow reset {target}", state["error"] or ""
+    if state["status"] == "failed" or error.startswith(_STOPPED):
+        note(error if error.startswith(_STOPPED) else f"the workflow has failed again: {error}")
+        _advise(client, f"/workflows/{run['runId']}/reset", command)
+        return False
+    if state["status"] == "succeeded":
+        if run["failedCalls"]:
+            note("the workflow has succeeded without them")
+    elif error:
+        note(f"the repair waits: {error}")
     elif run["failedCalls"]:
         note(f"if the workflow fails again, run: {command} --repeat-failed")
-    elif ended["status"] != "succeeded":
-        note(f"the repair is in progress; if it stops, `tocsin workflow get {shlex.quote(target)}` shows why")
-    return bool(ended["status"] != "failed")
+    elif finished:
+        note(f"the repair is in progress; if it stops, `tocsin workflow get {target}` shows why")
+    return True
 
 
-def _report_failure(plan: dict[str, Any], error: str, command: str) -> None:
-    """Print why a repair has failed, and the commands that continue it. `plan` is that of the next repair."""
+def _advise(client: Client, path: str, command: str) -> None:
+    """Print the commands that continue a repair which has failed, beyond the one in its error."""
+    plan = client.get(path)
     withheld = {calls["name"] for calls in plan.get("withheldCalls", ())}
-    note(error if withheld else f"the workflow has failed again: {error}")
-    if withheld and (later := {calls["name"] for calls in plan["finishedCalls"]} - withheld):
-        options = shlex.join(word for name in sorted(withheld | later) for word in ("--repeat", name))
-        note(f"later calls may stop the repair too; to allow them all, run: {command} {options}")
-    if plan["failedCalls"]:
-        note(f"to repeat the failed calls, run: {command} --repeat-failed")
+    functions = withheld and withheld | {calls["name"] for calls in plan["finishedCalls"]}
+    command += "".join(f" --repeat {shlex.quote(name)}" for name in sorted(functions))
+    if functions != withheld:
+        note(f"later calls may stop the repair too; to allow them all, run: {command}")
+    has_kept_failures = bool(plan["failedCalls"])
+    with suppress(Failure):  # a server of 0.6.0 has no such preview
+        has_kept_failures = _count(client.get(path, repeatFailed=True)) > _count(plan)
+    if has_kept_failures:
+        note(f"to repeat all failed calls, run: {command} --repeat-failed")
+
+
+def _count(plan: dict[str, Any]) -> int:
+    return sum(calls["count"] for calls in plan["repeatedCalls"])
 
 
 def warn_of_kept_failures(client: Client, run_ids: Sequence[str]) -> None:

@@ -20,7 +20,7 @@ from tocsin.workflows.errors import CodecError, describe
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import Event
 
-_VALUES = ("result", "value", "details", "traceback", "digest")
+_VALUES = ("result", "value", "details", "traceback", "digest", "aliases")
 
 
 class Codec(Protocol):

@@ -64,6 +64,8 @@ class Advancer:
             if self._workflow.has_left:
                 return await self._leave()
             last = with_retry(await self._store_earlier_parts(), self._attempt.claimed, self._workflow)
+            if self._workflow.guard.stops and not self._workflow.ended:  # calls in progress delay the end
+                last = replace(last, error=self._workflow.guard.failure(self._workflow.workflow_id)["error"])
             # Source code may contain secrets, like the tracebacks that a codec encrypts.
             state = self._workflow.wait_state(with_source=not self._code.values.has_codec)
             state |= {} if self._workflow.ended else {COMPLETE_KEY: True}

@@ -13,12 +13,14 @@ from tocsin.workflows import children, definitions
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.definitions import ActivityOptions
 from tocsin.workflows.engine.decisions import Decisions
+from tocsin.workflows.engine.readings import with_aliases
 from tocsin.workflows.errors import PermanentError, class_name
-from tocsin.workflows.history.event_data import Request
+from tocsin.workflows.history.event_data import Request, from_json
 from tocsin.workflows.history.events import Event, Kind
 
 WORKFLOW_TASK_SECONDS = 300  # timeout of a workflow task of a child workflow, including its local activities
 _CALL = ("name", "args", "kwargs", "runId", "variants", "origin", "child")
+_READ = ("args", "kwargs", "task", "id")  # fields with the values of the code
 _OF_RUN = ("pool", "tier", "owner", "labels", "timeoutSec", "retryPolicy", "delaySec")
 SHORTEST_LEASE = 3.0  # seconds; with less, a busy worker would lose the leases of healthy activities
 
@@ -29,6 +31,10 @@ def definition_of(requested: Event, parent: Decisions) -> dict[str, Any]:
     Raises OutsideError for an unknown activity.
     """
     data = requested.with_arguments().data
+    if "aliases" in data:
+        data = from_json(
+            data | with_aliases({name: part for name, part in data.items() if name in _READ}, data["aliases"])
+        )
     if requested.kind is Kind.CHILD_WANTED:
         return _child(data, parent)
     if "task" in data:

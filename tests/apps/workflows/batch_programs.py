@@ -18,9 +18,20 @@ from workflows.effects import Ledger
 
 SHAPES = ("loop", "loop", "gather", "semaphore", "pool", "as_completed", "two_phases")
 PLACES = ("inline", "inline", "inline", "child", "team_child", "handle", "detached")
-# The reference of a payment. Those of the first kind are the same work with any reading of the clock.
-STABLE_REFERENCES = ("fixed", "logged", "time", "text_with_time", "expiry", "unix_time", "receipt")
-REFERENCES = (*STABLE_REFERENCES, "counter", "previous_result", "uuid", "second", "side_effect")
+# The reference of a payment. Those of the first kind are the same work with any time and any random UUID.
+STABLE_REFERENCES = (
+    "fixed",
+    "logged",
+    "time",
+    "text_with_time",
+    "expiry",
+    "unix_time",
+    "receipt",
+    "uuid",
+    "hex",
+    "batch_uuid",
+)
+REFERENCES = (*STABLE_REFERENCES, "counter", "previous_result", "second", "side_effect")
 SUMMARIES = ("none", "fixed", "successes", "chain", "finally")
 
 
@@ -76,9 +87,12 @@ def generate(chance: random.Random) -> list[dict[str, Any]]:
     return batches
 
 
+def _text(reference: Any) -> str:
+    return str(reference).replace(" ", "_") or "-"
+
+
 def _record(tag: str, function: str, work: str, reference: Any) -> str:
-    text = str(reference).replace(" ", "_") or "-"
-    Ledger(tag).add(f"effect {function} {work} {activity.info().run_id} {text}")
+    Ledger(tag).add(f"effect {function} {work} {activity.info().run_id} {_text(reference)}")
     return f"{function}-{work}-{len(Ledger(tag).lines())}"
 
 
@@ -110,6 +124,12 @@ def archive(tag: str, work: str, content: Any) -> str:
 
 
 @activity
+def publish(tag: str, references: dict[str, Any]) -> None:
+    for work, reference in references.items():
+        Ledger(f"{tag}-published").add(f"{work} {_text(reference)}")
+
+
+@activity
 def report(work: str) -> None:
     pass
 
@@ -132,7 +152,9 @@ class _Execution:
     def __init__(self, tag: str, batch: Batch) -> None:
         self._tag, self._batch = tag, batch
         self._count, self._previous_result = 0, ""
+        self._batch_id = workflow.uuid4() if batch.reference == "batch_uuid" else None
         self.paid: list[str] = []
+        self.references: dict[str, Any] = {}
         self.errors: list[Exception] = []
 
     async def run(self) -> None:
@@ -164,6 +186,7 @@ class _Execution:
         batch, work = self._batch, f"{self._batch.name}:{item}"
         self._count += 1
         arguments = (self._tag, work, self._reference(receipt))
+        self.references[work] = arguments[2]
         of_child = (*arguments, batch.has_one_attempt, batch.place == "handle")
         match batch.place:
             case "inline":
@@ -192,6 +215,8 @@ class _Execution:
             "counter": lambda: self._count,
             "previous_result": lambda: self._previous_result,
             "uuid": lambda: f"uuid-{workflow.uuid4()}",
+            "hex": lambda: f"uuid-{workflow.uuid4().hex}",
+            "batch_uuid": lambda: f"batch-{self._batch_id}",
             "second": lambda: workflow.now().strftime("%H%M%S"),
             "side_effect": lambda: workflow.side_effect(random.SystemRandom().random),
         }
@@ -226,7 +251,7 @@ async def _for_each(batch: Batch, process: Callable[[str], Awaitable[None]]) -> 
 
 
 async def _execute(tag: str, batch: Batch) -> list[Exception]:
-    """Execute a batch and return the errors of its items."""
+    """Execute a batch and return the errors of its items. Without any, it publishes the references of its payments."""
     execution, work = _Execution(tag, batch), f"{batch.name}:summary"
     try:
         await execution.run()
@@ -237,25 +262,25 @@ async def _execute(tag: str, batch: Batch) -> list[Exception]:
         document = await summarize(tag, work, "" if batch.summary == "fixed" else sorted(execution.paid))
         if batch.summary == "chain":
             await archive(tag, f"{batch.name}:archive", document)
+    if not execution.errors and batch.failing:
+        await publish(tag, execution.references)
     return execution.errors
 
 
-def _raise(errors: list[Exception], passes_error_on: bool) -> None:
+def _raise(errors: list[Exception], ending: str) -> None:
     if errors:
-        raise (
-            ExceptionGroup("items have failed", errors)
-            if passes_error_on
-            else RuntimeError("items were skipped")
+        raise {"group": ExceptionGroup("items have failed", errors), "first": errors[0]}.get(
+            ending, RuntimeError("items were skipped")
         )
 
 
 @workflow
-async def one_batch(tag: str, batch: Batch, passes_error_on: bool) -> None:
-    _raise(await _execute(tag, batch), passes_error_on)
+async def one_batch(tag: str, batch: Batch, ending: str) -> None:
+    _raise(await _execute(tag, batch), ending)
 
 
 @workflow
-async def program(tag: str, batches: list[Batch], passes_error_on: bool) -> list[str]:
+async def program(tag: str, batches: list[Batch], ending: str) -> list[str]:
     """Execute the batches, and return the received messages in their order."""
     received: list[str] = []
 
@@ -267,10 +292,10 @@ async def program(tag: str, batches: list[Batch], passes_error_on: bool) -> list
     for batch in batches:
         try:
             if batch.is_child:
-                await one_batch.child(tag, batch, passes_error_on)
+                await one_batch.child(tag, batch, ending)
             else:
                 errors += await _execute(tag, batch)
         except ActivityError as error:
             errors.append(error)
-    _raise(errors, passes_error_on)
+    _raise(errors, ending)
     return received

@@ -68,7 +68,7 @@ async def summary(tag: str, shape: str = "awaited") -> None:
 
 @durable
 async def parent(tag: str, has_own_id: bool) -> None:
-    child = summary.with_options(workflow_id=f"{tag}-child") if has_own_id else summary
+    child = summary.with_options(workflow_id=f"{tag}-child", if_ended="failed") if has_own_id else summary
     try:
         await child.child(tag)
     except ActivityError:

@@ -38,7 +38,7 @@ class Operator:
     def __init__(self, incidents: Incidents, seed: int, **env: str) -> None:
         self.tag, self._chance = f"batch{seed}", random.Random(seed)
         self.batches = generate(self._chance)
-        self.passes_error_on = self._chance.random() < 0.6
+        self.ending = self._chance.choice(("group", "group", "first", "own"))
         self.ledger = incidents.ledger(self.tag)
         self.log: list[str] = []
         self.counts: Counter[str] = Counter()
@@ -51,7 +51,7 @@ class Operator:
 
     def let_fail(self) -> None:
         """Start the program, and end the outage after its failure."""
-        arguments = [self.tag, self.batches, self.passes_error_on]
+        arguments = [self.tag, self.batches, self.ending]
         self._incidents.post("", workflow=f"{MODULE}.program", id=self.tag, args=arguments)
         self._send_signal()
         self._wait()
@@ -69,10 +69,7 @@ class Operator:
             self._wait()
             assert code == 0 or self._end["status"] == "failed", output
             has_failed = self._end["status"] == "failed"
-            is_seen = not has_failed or not re.search("in progress|if the workflow fails", output)
-            assert not is_seen or code == has_failed or "PYTHONPATH" in self.env, (
-                f"exit code {code}: {output}"
-            )
+            is_seen = not has_failed or code == 1 or "PYTHONPATH" in self.env
             # On a busy machine the command does not see the end, so its advice is incomplete.
             resets += is_seen
             self.counts.update(reset=1, stop="repair stopped" in (self._end["error"] or ""))
@@ -133,7 +130,10 @@ class Operator:
             return problems
         if self.counts["stop"] and not any(batch.may_change_arguments for batch in batches):
             problems.append("needless stop")
+        paid = {f"{work} {reference}" for _, work, _, reference in effects}
+        published = set(self._incidents.ledger(f"{self.tag}-published").lines())
+        problems += [f"published, but never paid: {line}" for line in published - paid]
         uuids = {(reference, work) for _, work, _, reference in effects if reference.startswith("uuid")}
-        if len(dict(uuids)) < len(uuids) and not self._consent.named:
+        if len(dict(uuids)) < len(uuids):
             problems.append("two items have one UUID")
         return problems

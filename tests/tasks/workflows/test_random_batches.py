@@ -31,7 +31,7 @@ def each(operators: list[Operator], action: Callable[[Operator], None]) -> None:
 
 
 def _report(operator: Operator, problems: list[str]) -> str:
-    program = f"{operator.tag} passes_error_on={operator.passes_error_on}"
+    program = f"{operator.tag} ending={operator.ending}"
     return "\n".join(
         [program, *map(str, operator.batches), *operator.log, *operator.ledger.lines(), *problems]
     )

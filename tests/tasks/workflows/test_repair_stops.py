@@ -99,6 +99,7 @@ def test_stop_waits_for_a_call_in_progress_also_on_another_worker(incidents):
     incidents.wait_for(run_id)
     description = incidents.platform.client.get("/workflows/order/description").json()
     assert description["wakesAt"] < (incidents.platform.now() + STOP_GRACE + timedelta(seconds=1)).isoformat()
+    assert "the repair stopped" in incidents.platform.run(run_id)["error"]
     first_worker.stop()
     incidents.shop.receiver.release()
     incidents.worker(**APP)
@@ -138,3 +139,21 @@ def test_new_work_gets_no_random_id_of_finished_work_also_in_a_second_repair(inc
     assert repair(incidents, "order", repeatFailed=True) is None
     items, identifiers = zip(*(line.split(",") for line in incidents.ledger("order").lines()), strict=True)
     assert (sorted(items), len(set(identifiers))) == (["0", "1", "2", "3"], 4)
+
+
+def test_second_reset_before_a_worker_lists_the_calls_of_the_first(incidents):
+    worker = incidents.worker(**APP)
+    fail(incidents, "order", "long_loop", 2)
+    worker.stop()
+    first, second = (incidents.post("/order/reset") for _ in range(2))
+    assert [calls["name"] for calls in second["repeatedCalls"]] == ["workflows.stops.check"]
+    assert second["finishedCalls"] == first["finishedCalls"]
+
+
+def test_child_that_has_succeeded_under_its_id_meanwhile_is_not_repaired(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "parent", True)
+    body = {"workflow": "workflows.stops.summary", "id": "order-child", "args": ["order"]}
+    assert incidents.outcome(incidents.post("", **body)["runId"]) is None
+    assert repair(incidents, "order", repeat=[SEND]) is None
+    assert incidents.ledger("order").lines() == ["receipt1", "alert", "receipt0,receipt1"]

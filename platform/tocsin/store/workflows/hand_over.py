@@ -56,12 +56,21 @@ def set_cancellation_aside(conn: Connection, key: RunKey) -> None:
     conn.execute(workflow_inbox.update().where(is_request).values(answer=True))
 
 
-def take_script(conn: Connection, key: RunKey) -> Event | None:
-    """Remove and return the repair that waits in the inbox of a run."""
-    columns = workflow_inbox.c
-    is_script = table_key(workflow_inbox, key) & (columns.kind == Kind.REPAIR.value)
-    row = conn.execute(workflow_inbox.delete().where(is_script).returning(columns.at, columns.data)).first()
+def read_script(conn: Connection, key: RunKey) -> Event | None:
+    """Return the repair that waits in the inbox of a run."""
+    row = conn.execute(workflow_inbox.select().where(_is_script(key))).first()
     return Event(kind=Kind.REPAIR, at=row.at, data=from_json(from_text(row.data))) if row else None
+
+
+def take_script(conn: Connection, key: RunKey) -> Event | None:
+    """Remove and return the repair that waits in the inbox of a locked run."""
+    script = read_script(conn, key)
+    conn.execute(workflow_inbox.delete().where(_is_script(key)))
+    return script
+
+
+def _is_script(key: RunKey) -> Any:
+    return table_key(workflow_inbox, key) & (workflow_inbox.c.kind == Kind.REPAIR.value)
 
 
 def discard_script(conn: Connection, key: RunKey) -> list[Event]:

@@ -214,6 +214,8 @@ def _repair(
     )
     if is_finished or (status not in (None, *FINAL) and not is_starter):
         return workflow, is_starter
+    if request.start.if_ended != "start" and (other := _later_success(conn, link, request, workflow)):
+        return other, False
     if is_starter and status is not None:
         with suppress(ConflictError):
             return resets.reset(
@@ -232,6 +234,18 @@ def _repair(
         deliver(conn, workflow, discard_script(conn, workflow))
         hand_over(conn, workflow, successor)
     return successor, is_new
+
+
+def _later_success(conn: Connection, link: Link, request: Request, workflow: RunKey) -> RunKey | None:
+    """Return another run that has succeeded under the workflow's ID since."""
+    newest = lookup.named_run(conn, str(request.start.id), link.namespace)
+    if newest is None or newest == workflow:
+        return None
+    return (
+        newest
+        if conn.scalar(select(runs.c.status).where(run_condition(newest))) == RunStatus.SUCCEEDED
+        else None
+    )
 
 
 def _pass_on(conn: Connection, workflow: RunKey, request: Request, is_starter: bool) -> bool:

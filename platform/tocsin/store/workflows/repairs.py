@@ -25,7 +25,7 @@ from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import database_now
 from tocsin.store.workflows import lookup, workflow_tasks
 from tocsin.store.workflows.consent import Consent
-from tocsin.store.workflows.hand_over import deliver, set_cancellation_aside, take_script
+from tocsin.store.workflows.hand_over import deliver, read_script, set_cancellation_aside, take_script
 from tocsin.store.workflows.messages import history, key_parameters, send, table_key
 from tocsin.store.workflows.sql import REPAIR_ITEM, repair_policy
 from tocsin.workflows.engine.earlier_calls import OUTCOME, Call, has_effect, outcome_of
@@ -95,7 +95,6 @@ class _Request:
     call: Call
     step: int
     run_id: str  # of the run that it has become, if any; that of `call` may be an earlier one
-    after: int = 0  # number of the child that it reaches, or else of the request that had ended last
     refused: int | None = None  # step in which a repair has stopped at it
     dropped: int | None = None
     ended: int | None = None
@@ -159,6 +158,11 @@ def has_script(conn: Connection, key: RunKey) -> bool:
 
 def preview(conn: Connection, key: RunKey) -> Preview:
     """Return the calls of a workflow's last chapter as a repair would see them."""
+    if (repair := read_script(conn, key)) is not None:
+        script: dict[str, Any] = dict(repair.data)
+        first = script["firstCause"]
+        calls = [call for call in script["calls"] if call.get("step", first) >= first or not outcome_of(call)]
+        return Preview(unreached=[without(call, "seq", "step") for call in calls])
     if not (steps := _last_chapter(history(conn, key))):
         return Preview()
     requests, unreached, causes = _analyse(conn, key, steps, ())
@@ -198,8 +202,8 @@ def _analyse(
             causes.opened.add(request.step)
         if request.refused is not None:
             causes.withheld.add(request.refused)
-        if (earlier := requests.get(request.after)) and request.call.keys() & {"volatile", "child"}:
-            request.call["after"] = earlier.call["runId"]
+        if child := requests.get(request.call.get("child", 0)):
+            request.call["after"] = child.call["runId"]
     return requests, calls, causes
 
 
@@ -294,7 +298,6 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
     requests: dict[int, _Request] = {}
     earlier: dict[str, Call] = {}
     run_id = steps[0].input.data.get("run") or steps[0].input.data.get("seed", str(key))
-    last_ended = 0
     for n, step in enumerate(steps):
         for event in (step.input, *step.decisions):
             earlier |= {call["runId"]: call for call in event.data.get("calls", ())}
@@ -305,8 +308,7 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
                 own_id = own_run_id(run_id, event.seq)
                 call = {"runId": own_id, "kind": event.kind.value} | without(event.data, "reused", "more")
                 call["at"] = request.call["at"] if request else event.at.isoformat()
-                after = request.after if request else event.data.get("child", last_ended)
-                requests[event.seq] = _Request(call, request.step if request else n, own_id, after)
+                requests[event.seq] = _Request(call, request.step if request else n, own_id)
             elif request and event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
                 request.dropped, request.is_stopped = n, "waits" in event.data
             elif request and event.kind in ENDS_OF_REQUESTS.values() and event.data.get("reason") in _STOPS:
@@ -314,7 +316,6 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
                 request.call |= {"withheld": ""} if event.data["reason"] in REFUSALS else {}
             elif request and event.kind in ENDS_OF_REQUESTS.values() and request.ended is None:
                 request.ended = n
-                last_ended = event.seq
                 request.call |= (
                     outcome_of(event.data) if request.dropped is None or "result" in event.data else {}
                 )

@@ -69,7 +69,7 @@ class WorkflowTask(Struct, frozen=True, kw_only=True):
     owner: str = ""  # worker that executes the child runs with a token
     lease: timedelta = timedelta(0)  # lease of these child runs
     dropped: tuple[int, ...] = ()  # activities and children of a failed attempt
-    error: str | None = None  # error of a workflow that will be retried
+    error: str | None = None  # of a workflow that will be retried, or whose repair is stopping
     cancelled_rows: int = 0  # estimate of the runs that are cancelled with it, also those of children
     wait_state: str | None = None  # JSON of `Execution.wait_state`; None leaves the stored one
     size: int = 0  # bytes of the events and the child runs

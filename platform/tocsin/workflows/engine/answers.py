@@ -14,12 +14,8 @@ from tocsin.workflows.engine.identity import KEY_FIELDS
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import INPUTS, Event, Kind, without
 
-ID_FIELDS = (
-    *KEY_FIELDS,
-    "origin",
-    "reused",
-    "withheld",
-)  # data of a request that a replay takes from the history
+# Data of a request that a replay takes from the history.
+ID_FIELDS = (*KEY_FIELDS, "origin", "reused", "withheld", "aliases")
 
 
 class Record:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from functools import lru_cache, partial
-from typing import Any, NamedTuple, NoReturn, Self, TypeVar, Unpack
+from typing import Any, NamedTuple, NoReturn, Self, TypeVar, Unpack, cast
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run, own_run_id, parse_run_id
@@ -28,8 +28,17 @@ from tocsin.workflows import children, messaging
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
 from tocsin.workflows.engine.answers import LIVE, Answers, Record
-from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature, digest_of, outcome_of
+from tocsin.workflows.engine.earlier_calls import (
+    Call,
+    EarlierCalls,
+    call_signature,
+    digest_of,
+    outcome_of,
+    seen_readings,
+    text_and_readings,
+)
 from tocsin.workflows.engine.identity import CallKeys, current_update
+from tocsin.workflows.engine.readings import Readings, with_aliases
 from tocsin.workflows.engine.repair import REFUSALS, ids_of
 from tocsin.workflows.engine.repetitions import RepetitionGuard
 from tocsin.workflows.engine.timers import Timers
@@ -131,7 +140,8 @@ class Decisions(ABC):
         """Reset the state for a new chapter."""
         self._pending: dict[int, Pending] = {}
         self._timers, self._keys = Timers(), CallKeys()
-        self.earlier_calls = EarlierCalls((), self._classes)
+        self.readings = Readings()
+        self.earlier_calls = EarlierCalls((), self._classes, self.readings)
         self.guard = RepetitionGuard()
         self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
         # Cancelled requests whose ends the code waits for, by the number of the input that has cancelled them.
@@ -150,6 +160,11 @@ class Decisions(ABC):
         self._context: Context = copy_context()
         self._context.run(observer.set, self._note_classes)
         self.is_leaving = False  # the code has computed the arguments of the next chapter
+
+    @property
+    @abstractmethod
+    def is_repaired(self) -> bool:
+        """Whether the chapter has or gets a repair that may meet earlier calls."""
 
     @property
     def _compares_values(self) -> bool:
@@ -454,20 +469,40 @@ class Decisions(ABC):
         if self._is_volatile:
             fields["volatile"] = True
         is_new = seq > self._record.last_request
-        is_repaired = self._answers.is_repair or bool(self.earlier_calls)
-        earlier = self._identify(kind, fields, seq) if is_repaired else None
+        has_earlier_calls = self._answers.is_repair or bool(self.earlier_calls)
+        earlier = self._identify(kind, fields, seq) if has_earlier_calls else None
         self.loop.causes.work_started()
         if ids := self._record.ids.get(seq, {}):
             self._keys.reserve(ids)
         elif self.origin and is_new:
             ids = self._new_key(kind, fields, seq)
+        if self.is_repaired:
+            ids = self._with_aliases(kind, fields, ids, earlier, is_new=is_new)
         request = self.decide(kind, **fields, **ids)
         if "withheld" in ids:
             self.guard.note_withheld(request)
-        elif is_repaired:
+        elif has_earlier_calls:
             is_repeatable = options is not None and _is_repeatable(options)
             self.guard.note_request(request, earlier, is_new=is_new, is_repeatable=is_repeatable)
         return request
+
+    def _with_aliases(
+        self, kind: Kind, fields: dict[str, Any], ids: dict[str, Any], earlier: Call | None, *, is_new: bool
+    ) -> dict[str, Any]:
+        """Return the fields that identify a request, with its aliases; see `readings`."""
+        readings = text_and_readings(kind, fields)[1]
+        if not is_new:
+            aliases = ids.get("aliases", {})
+        elif earlier is not None:
+            aliases = self.readings.of_repeated_call(readings, seen_readings(earlier))
+        else:
+            aliases = self.readings.of_new_call(readings, self.earlier_calls.has_own_uuid, self.own_run_id)
+        self.readings.note_request(readings, aliases)
+        return ids | {"aliases": aliases} if aliases else ids
+
+    def seen_by_services(self, value: T) -> T:
+        """Return JSON that leaves the chapter, with the readings that a repair has kept."""
+        return cast(T, with_aliases(value, self.readings.aliases)) if self.readings.aliases else value
 
     def _new_key(self, kind: Kind, fields: dict[str, Any], seq: int) -> dict[str, Any]:
         """Return the fields that identify new work."""
@@ -613,24 +648,11 @@ class Decisions(ABC):
         return self._random
 
     def uuid4(self) -> uuid.UUID:
-        """Return a random UUID that is the same in each replay.
-
-        New work after a repair gets a recorded one, because the generator's next numbers belong to earlier calls.
-        """
-        if not (self._read_only or self._is_in_condition) and self._needs_recorded_uuid():
-            return uuid.UUID(self._decide_note(self._recorded_uuid()))
-        return uuid.UUID(int=self.random.getrandbits(128), version=4)
-
-    def _needs_recorded_uuid(self) -> bool:
-        recorded = self._record.note_after(self._input_number, self._seq + 1)
-        if (note := self._answers.next_note(recorded)) and note.get("of") == "uuid4":
-            return True
-        is_new = not (self._answers.is_repair or (self._answers.is_replay and self.is_replaying))
-        return is_new and self.earlier_calls.keeps_next_number
-
-    def _recorded_uuid(self) -> EventData:
-        note = self._record.notes.get(self._seq + 1) or self._answers.note(None) or {}
-        return {"value": note.get("value") or str(uuid.uuid4()), "of": "uuid4"}
+        """Return a random UUID that is the same in each replay."""
+        value = uuid.UUID(int=self.random.getrandbits(128), version=4)
+        if self.is_repaired:
+            self.readings.note_uuid(value)
+        return value
 
     def patched(self, change: str, *, is_deprecated: bool = False) -> bool:
         """Return whether this workflow has a change of its code; see `workflow.patched`."""

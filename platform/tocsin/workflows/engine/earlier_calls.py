@@ -1,13 +1,13 @@
 """Calls of a repaired run that the new run has not made again. Pure.
 
 A request with the same function and arguments is that call: it gets the recorded outcome or, if there is none, the
-same idempotency key. Times in the arguments may have moved with the workflow's clock.
+same idempotency key. The `readings` in the arguments may differ.
 
 A call is the data of its request, and:
 - `kind`; `runId`: its idempotency key, or the run of a child; `at`: the time of its request,
 - `result` or `error`, `reason`, `details` and `repeatable`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
-- `after`: the `runId` of the call that it has followed, or of the child that it reaches,
+- `after`: the `runId` of the child that it reaches through a handle,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
 - `hasWork`: it is a child that has done work,
 - `mayRepeat`: the operator allows it to run again with other arguments.
@@ -15,7 +15,7 @@ A call is the data of its request, and:
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import lru_cache
@@ -23,8 +23,8 @@ from itertools import chain
 from typing import Any
 
 from tocsin.clock import to_micros
-from tocsin.workflows.engine.argument_times import split_times
 from tocsin.workflows.engine.identity import hash_of, sorted_json
+from tocsin.workflows.engine.readings import Readings, micros_of, split_readings
 from tocsin.workflows.history.events import Kind, without
 from tocsin.workflows.values.added_fields import RecordClasses
 
@@ -67,8 +67,16 @@ def _function(kind: str, request: Mapping[str, Any]) -> str:
     return _cached_json(parts) if parts[2] is None else sorted_json(parts)
 
 
-def _text_and_times(kind: str, request: Mapping[str, Any]) -> tuple[str, list[int]]:
-    return split_times(_function(kind, request) + sorted_json((request.get("args"), request.get("kwargs"))))
+def text_and_readings(kind: str, request: Mapping[str, Any]) -> tuple[str, list[str]]:
+    """Return `split_readings` for the function and the arguments of a request."""
+    values = request.get("arguments", request)
+    return split_readings(_function(kind, request) + sorted_json((values.get("args"), values.get("kwargs"))))
+
+
+def seen_readings(call: Call) -> list[str]:
+    """Return the readings with which a call was executed."""
+    aliases = call.get("aliases", {})
+    return [aliases.get(reading, reading) for reading in text_and_readings(call["kind"], call)[1]]
 
 
 def _protection(call: Call) -> tuple[str, bool, bool]:
@@ -79,14 +87,16 @@ def _protection(call: Call) -> tuple[str, bool, bool]:
 class EarlierCalls:
     """Calls of the repaired run that the code has not requested again."""
 
-    def __init__(self, calls: Iterable[Call], classes: RecordClasses) -> None:
-        self._classes = classes
+    def __init__(self, calls: Iterable[Call], classes: RecordClasses, readings: Readings) -> None:
+        self._classes, self._readings = classes, readings
         self._calls: dict[str, Call] = {}  # by `runId`, like the inner dicts below
         self._by_function: dict[str, dict[str, Call]] = defaultdict(dict)
         self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
-        self._by_text: dict[str, deque[tuple[Call, list[int]]]] | None = None  # without their times
+        self._by_text: dict[str, deque[tuple[Call, list[str]]]] | None = None  # without their readings
         self._protected: dict[tuple[str, bool, bool], dict[str, Call]] = defaultdict(dict)
-        self._volatile: dict[str, Call] = {}
+        self._uses: dict[str, Counter[str]] = defaultdict(
+            Counter
+        )  # of each reading by function; with `_by_text`
         self._delays: set[int] = {0}  # microseconds by which the calls that were made again are late
         for call in calls:
             run_id = call["runId"]
@@ -95,8 +105,6 @@ class EarlierCalls:
             self._by_signature[call_signature(call["kind"], call)].append(call)
             if has_effect(call) and call.get("mayRepeat") != ALWAYS:
                 self._protected[_protection(call)][run_id] = call
-            if "volatile" in call:
-                self._volatile[run_id] = call
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -114,7 +122,7 @@ class EarlierCalls:
         The request has its time in `at`, and its block in `cleanup`.
         """
         equal_calls = self._by_signature.get(call_signature(kind, request)) or chain(
-            self._with_other_fields(kind, request), self._with_other_times(kind, request)
+            self._with_other_fields(kind, request), self._with_other_readings(kind, request)
         )
         first = None
         for call in equal_calls:
@@ -144,26 +152,40 @@ class EarlierCalls:
                 if all(self._classes.are_same(call.get(name), request[name]) for name in ("args", "kwargs")):
                     yield call
 
-    def _with_other_times(self, kind: Kind, request: dict[str, Any]) -> Iterator[Call]:
-        """Yield the calls whose arguments differ only by times that have moved exactly as far as the clock."""
-        text, times = _text_and_times(kind, request)
-        if not times:
+    def _with_other_readings(self, kind: Kind, request: dict[str, Any]) -> Iterator[Call]:
+        """Yield the calls whose arguments differ only by random UUIDs, or by times that moved with the clock."""
+        text, readings = text_and_readings(kind, request)
+        if not readings:
             return
         calls = self._calls_by_text().get(text, deque())
         while calls and calls[0][0] not in self:
             calls.popleft()
-        for call, earlier_times in calls:
-            delays = {new - old for new, old in zip(times, earlier_times, strict=True)}
-            if call in self and delays - self._delays <= {_delay(call, request)}:
+        for call, earlier_readings in calls:
+            pairs = zip(readings, earlier_readings, strict=True)
+            if call in self and all(self._is_same_reading(*pair, call, request) for pair in pairs):
                 yield call
 
-    def _calls_by_text(self) -> dict[str, deque[tuple[Call, list[int]]]]:
+    def _is_same_reading(self, new: str, earlier: str, call: Call, request: dict[str, Any]) -> bool:
+        if new == earlier:
+            return True
+        if (time := micros_of(new)) is None or (earlier_time := micros_of(earlier)) is None:
+            return self._readings.may_name(new, call.get("aliases", {}).get(earlier, earlier))
+        return time - earlier_time in self._delays or time - earlier_time == _delay(call, request)
+
+    def _calls_by_text(self) -> dict[str, deque[tuple[Call, list[str]]]]:
         if self._by_text is None:
             self._by_text = defaultdict(deque)
             for call in self._calls.values():
-                text, times = _text_and_times(call["kind"], call)
-                self._by_text[text].append((call, times))
+                text, readings = text_and_readings(call["kind"], call)
+                self._by_text[text].append((call, readings))
+                for reading in set(seen_readings(call)):
+                    self._uses[reading][call["name"]] += 1
         return self._by_text
+
+    def has_own_uuid(self, reading: str) -> bool:
+        """Return whether a UUID belongs to one item of earlier work. Several calls of a function would share it."""
+        self._calls_by_text()
+        return max(self._uses[reading].values(), default=0) == 1
 
     def remove(self, call: Call) -> Call:
         """Remove and return a call."""
@@ -171,7 +193,6 @@ class EarlierCalls:
         self._by_signature[call_signature(call["kind"], call)].remove(call)
         del self._by_function[_function(call["kind"], call)][run_id]
         self._protected[_protection(call)].pop(run_id, None)
-        self._volatile.pop(run_id, None)
         return self._calls.pop(run_id)
 
     def endangered_by(self, request: Mapping[str, Any], *, is_repeatable: bool) -> Iterator[Call]:
@@ -180,12 +201,6 @@ class EarlierCalls:
             yield from self._protected[request["name"], is_of_except, False].values()
             if not is_repeatable:
                 yield from self._protected[request["name"], is_of_except, True].values()
-
-    @property
-    def keeps_next_number(self) -> bool:
-        """Whether the next random number may belong to a call that the code cannot have reached yet."""
-        first = next(iter(self._volatile.values()), None)
-        return first is not None and first.get("after") in self._calls
 
 
 def _delay(call: Call, request: Mapping[str, Any]) -> int:

@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import Context
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile
 from typing import Any, NoReturn, cast
 
@@ -67,6 +67,7 @@ PYTHON = ".".join(platform.python_version_tuple()[:2])
 _VALUES = ("args", "kwargs", "task", "result", "labels")  # data of a decision that a replay compares
 _OPENINGS = (Kind.STARTED, Kind.CONTINUED, Kind.RESET)  # inputs that no message can precede
 _MAX_REPLAYS = 8  # of one history, each with other signals postponed
+_TICK = timedelta(microseconds=1)
 _AGAIN: EventData = {"again": True, "known": True}
 
 
@@ -280,7 +281,7 @@ class Execution(Decisions):
         new_events = self._take_decided()  # see `replay`
         if not self._compares_values:
             self._classes.forget_inputs()
-            self._history = None
+            self._history = self._history if self.readings.aliases else None
         inputs = _with_early_messages(inputs)
         if self.mailbox.postponed or any(event.precedes for event in inputs):
             opening = list(takewhile(lambda event: event.kind in _OPENINGS, inputs))
@@ -353,9 +354,8 @@ class Execution(Decisions):
                     self._outcomes[seq] = outcome
                 elif seq in self._pending:
                     kind = ENDS_OF_REQUESTS[self._pending[seq].request.kind]
-                    events += self._step(
-                        Event(kind=kind, at=self.now, data=from_json({"seq": seq, **outcome}))
-                    )
+                    at = self.now + _TICK  # each step reads its own time, which may become an alias
+                    events += self._step(Event(kind=kind, at=at, data=from_json({"seq": seq, **outcome})))
         return events
 
     def _due_before(self, event: Event) -> list[Event]:
@@ -388,6 +388,11 @@ class Execution(Decisions):
 
     # Repairs; see `repair`.
 
+    @property
+    def is_repaired(self) -> bool:
+        """Whether the chapter has or gets a repair that may meet earlier calls."""
+        return self._history is not None
+
     def keep_history(self) -> None:
         """Prepare for a repair; called before the first event."""
         self._history = []
@@ -399,7 +404,9 @@ class Execution(Decisions):
 
         The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
         """
-        self._answers = progress = Script(script, self.own_run_id, reset.at.isoformat(), self._classes)
+        self._answers = progress = Script(
+            script, self.own_run_id, reset.at.isoformat(), self._classes, self.readings
+        )
         self.earlier_calls = progress.calls
         self.mailbox.refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
         events, steps = self._take_decided(), deque(script["steps"])
@@ -529,7 +536,7 @@ class Execution(Decisions):
                 self._outcomes.pop(seq, None)
                 if "calls" not in reset:
                     self.guard.stops.pop(seq, None)
-                fields = without(pending.request.data, *ID_FIELDS)
+                fields = without(pending.request.data, *(name for name in ID_FIELDS if name != "aliases"))
                 if reset.get("open") or "calls" in reset:
                     first_run = calls.get(seq, pending.request.data).get("runId")
                     fields |= from_json(key_fields(pending.request.data))
@@ -542,7 +549,7 @@ class Execution(Decisions):
             self._timers.move(int(timer), datetime.fromisoformat(at))
         if not self._answers.is_repair:  # a script also has the resets of earlier runs
             unreached = (call for call in reset.get("calls", ()) if "seq" not in call)
-            self.earlier_calls = EarlierCalls(unreached, self._classes)
+            self.earlier_calls = EarlierCalls(unreached, self._classes, self.readings)
         self.run_id = reset.get("to", self.own_run_id)
         self.deadline = _time_of(reset.get("deadline"))
 
@@ -670,7 +677,7 @@ class Execution(Decisions):
             self._end_with(error)
         else:
             if self._next_values is None:
-                self.decide(Kind.SUCCEEDED, result=result)
+                self.decide(Kind.SUCCEEDED, result=self.seen_by_services(result))
                 self.ended = True
 
     def _chapter_arguments(self, values: Continued) -> tuple[list[Any], dict[str, Any]]:
@@ -720,7 +727,7 @@ class Execution(Decisions):
         self.within_limit(values, "the arguments of continue_as_new")
         self.may_decide()
         self.is_leaving = True
-        raise ContinueAsNew(values)
+        raise ContinueAsNew(self.seen_by_services(values))
 
     def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
         """Also end the main function when another task continues as new.

@@ -23,6 +23,7 @@ from tocsin.workflows import codec
 from tocsin.workflows.engine.answers import Answers
 from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, digest_of, has_effect, outcome_of
 from tocsin.workflows.engine.identity import hash_of, key_fields
+from tocsin.workflows.engine.readings import Readings
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Kind, without
 from tocsin.workflows.values.added_fields import RecordClasses
@@ -67,7 +68,9 @@ class Script(Answers):
 
     is_live, is_repair = False, True
 
-    def __init__(self, script: Mapping[str, Any], run_id: str, at: str, classes: RecordClasses) -> None:
+    def __init__(
+        self, script: Mapping[str, Any], run_id: str, at: str, classes: RecordClasses, readings: Readings
+    ) -> None:
         """`run_id` and `at` are the new run and the present time."""
         self._jump = {"at": at, "run": run_id}
         self._patches = set(script["patches"])
@@ -76,7 +79,7 @@ class Script(Answers):
             call["seq"]: call for call in script["calls"] if "seq" in call and "step" not in call
         }
         self.calls = EarlierCalls(
-            (call for call in script["calls"] if "seq" not in call or "step" in call), classes
+            (call for call in script["calls"] if "seq" not in call or "step" in call), classes, readings
         )
         self.new_timers: set[int] = set()
         self._copied_seq: int = script["seq"]

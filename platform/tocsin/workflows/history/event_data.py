@@ -110,6 +110,9 @@ class Request(Arguments, Decision, total=False):
     options: Json
     reused: bool  # it repeats a call from before a reset
     withheld: str  # why a repair does not execute it; see `repetitions`
+    aliases: dict[
+        str, str
+    ]  # times and UUIDs with which it is executed in place of the code's; see `readings`
     # Its key; see `identity`.
     runId: str
     firstRun: str
@@ -146,7 +149,7 @@ class Noted(Decision, total=False):
 
     value: Any
     error: str
-    of: str  # the function whose arguments the value is, or `uuid4`
+    of: str  # the function whose arguments the value is
     check: int  # number of the check in its step that has refused the value
     type: str  # of the exception for a refusal
 

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tocsin.clock import to_micros
-from tocsin.workflows.engine.argument_times import split_times
 from tocsin.workflows.engine.earlier_calls import EarlierCalls
+from tocsin.workflows.engine.readings import Readings, micros_of, split_readings
 from tocsin.workflows.history.events import Kind
 from tocsin.workflows.values.added_fields import RecordClasses
 
@@ -20,13 +20,14 @@ NOW = datetime(2027, 1, 5, 11, 30, 0, 654321, UTC)
 @given(st.datetimes(datetime(2002, 1, 1), datetime(2100, 1, 1), timezones=st.just(UTC)))
 def test_each_spelling_of_a_time_is_found(time):
     spellings = [time.isoformat(), f"at {time}.", time.isoformat().replace("+00:00", "Z"), time.timestamp()]
-    assert split_times(json.dumps(spellings)) == ('["\0", "at \0.", "\0", \0]', [to_micros(time)] * 4)
+    text, readings = split_readings(json.dumps(spellings))
+    assert (text, list(map(micros_of, readings))) == ('["\0", "at \0.", "\0", \0]', [to_micros(time)] * 4)
 
 
-@given(st.text("0123456789-:T .Z+"))
+@given(st.text("0123456789-:T .Z+ae"))
 def test_any_text_is_split_without_an_error(text):
-    remainder, times = split_times(f"9999-99-99T00:00:00 {text}")
-    assert remainder.count("\0") == len(times)
+    remainder, readings = split_readings(f"9999-99-99T00:00:00 {text}")
+    assert remainder.count("\0") == len(list(map(micros_of, readings)))
 
 
 @pytest.mark.parametrize(
@@ -43,4 +44,6 @@ def test_only_times_that_have_moved_with_the_clock_name_the_same_call(earlier, r
     function = {"kind": Kind.ACTIVITY_WANTED, "name": "load", "kwargs": {}}
     call = function | {"runId": "key", "args": [earlier.isoformat()], "at": THEN.isoformat(), "result": 1}
     request = function | {"args": [requested.isoformat()], "at": NOW, "cleanup": None}
-    assert (EarlierCalls([call], RecordClasses()).take(Kind.ACTIVITY_WANTED, request) is call) == is_same
+    assert (
+        EarlierCalls([call], RecordClasses(), Readings()).take(Kind.ACTIVITY_WANTED, request) is call
+    ) == is_same

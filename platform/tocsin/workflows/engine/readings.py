@@ -1,0 +1,87 @@
+"""Times and random UUIDs in the arguments of calls, which a repaired workflow reads anew. Pure.
+
+A request may repeat an earlier call although these *readings* differ. The services have then seen the earlier
+reading, while the code has the new one. The new one becomes an *alias*: later calls are executed with the earlier
+reading in its place. The history keeps the code's own values, and each request records its aliases.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any
+from uuid import NAMESPACE_URL, UUID, uuid5
+
+from tocsin.clock import to_micros
+
+_READING = re.compile(
+    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d{1,6})?(?:Z|[+-]\d\d:\d\d)?"  # ISO 8601
+    r"|(?<![\d.])\d{10}\.\d{1,6}(?!\d)"  # Unix seconds with a fraction
+    r"|[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}"
+)
+
+
+def split_readings(text: str) -> tuple[str, list[str]]:
+    """Return JSON text with NUL in place of all that may be a reading, and these parts."""
+    return _READING.sub("\0", text), _READING.findall(text)
+
+
+def with_aliases(value: Any, aliases: Mapping[str, str]) -> Any:
+    """Return JSON with the earlier readings in place of their aliases."""
+    return json.loads(_READING.sub(lambda match: aliases.get(match[0], match[0]), json.dumps(value)))
+
+
+def micros_of(reading: str) -> int | None:
+    """Return the time that a reading names; None for any other text."""
+    try:
+        if ":" not in reading:
+            return round(float(reading) * 1_000_000) if "." in reading else None
+        time = datetime.fromisoformat(reading)
+        return to_micros(time if time.tzinfo else time.replace(tzinfo=UTC))
+    except (ValueError, OverflowError):  # digits that are not a date
+        return None
+
+
+class Readings:
+    """Readings of the code in one chapter of a repaired workflow, with those that the services have seen for them."""
+
+    def __init__(self) -> None:
+        self.aliases: dict[str, str] = {}
+        self._drawn: set[str] = set()  # UUIDs of the code, in both spellings
+        self._used: set[str] = set()  # those of them that a request has had
+        self._taken: set[str] = set()  # UUIDs that the services know for them
+
+    def note_uuid(self, uuid: UUID) -> None:
+        """Note a random UUID of the code."""
+        self._drawn |= {str(uuid), uuid.hex}
+
+    def may_name(self, new: str, earlier: str) -> bool:
+        """Return whether a UUID of the code stands for an earlier one, or can still do so."""
+        if new in self._used:
+            return self.aliases.get(new, new) == earlier
+        return new in self._drawn and earlier not in self._taken and len(new) == len(earlier)
+
+    def of_repeated_call(self, new: Sequence[str], earlier: Sequence[str]) -> dict[str, str]:
+        """Return the aliases of a request that repeats a call with these readings."""
+        pairs = zip(new, earlier, strict=True) if len(new) == len(earlier) else ()
+        return {reading: other for reading, other in pairs if reading != other}
+
+    def of_new_call(
+        self, new: Sequence[str], is_of_other_work: Callable[[str], bool], run_id: str
+    ) -> dict[str, str]:
+        """Return the aliases of a new call. A UUID that the earlier run has drawn for other work gets a new one."""
+        aliases = {reading: self.aliases[reading] for reading in new if reading in self.aliases}
+        for reading in self._drawn.intersection(new) - self._used:
+            if reading in self._taken or is_of_other_work(reading):
+                uuid = UUID(bytes=uuid5(NAMESPACE_URL, f"{run_id}/{UUID(reading)}").bytes, version=4)
+                aliases[reading] = str(uuid) if "-" in reading else uuid.hex
+        return aliases
+
+    def note_request(self, readings: Sequence[str], aliases: Mapping[str, str]) -> None:
+        """Note the readings and the aliases of a request."""
+        self.aliases |= aliases
+        for reading in self._drawn.intersection(readings):
+            self._used.add(reading)
+            self._taken.add(aliases.get(reading, reading))
