@@ -35,6 +35,12 @@ class Consent:
             failed={run: seqs for document in documents for run, seqs in document["failed"].items()},
         )
 
+    def repeats(self, call: Call) -> bool:
+        """Return whether a call of an earlier run has failed, or is a child with failed calls, and is repeated."""
+        return self.repeats_failed and (
+            "error" in call or ("result" in call and call["runId"] in self.failed)
+        )
+
     def marked(self, call: Call, first_cause: int) -> Call:
         """Return an earlier call with `mayRepeat`, if it may. `first_cause` is the number of a step.
 

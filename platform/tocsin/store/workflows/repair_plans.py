@@ -144,25 +144,31 @@ def _examine(plan: Plan, workflow: _Workflow, preview: Preview) -> list[_Workflo
     plan.withheld += [
         workflow.planned(call) for call in preview.calls if "withheld" in call and "child" not in call
     ]
-    # Of the calls that an earlier repair has not reached, those without an outcome still wait for their repetition.
-    waiting = [call for call in preview.unreached if not outcome_of(call) and workflow.is_continued]
+    calls = [call for call in (*preview.calls, *preview.unreached) if "withheld" not in call]
     # Code that retries by itself has made a failed call again, and only the last of these calls counts.
-    last_calls = {call_signature(call["kind"], call): call["seq"] for call in preview.calls}
+    last_calls = {call_signature(call["kind"], call): call for call in calls}
     children = []
-    for call in (*preview.calls, *waiting):
-        if "withheld" in call or not call.get("awaited", True):
-            continue
+    for call in calls:
         path = (*workflow.path, (workflow.key, call))
-        is_repeated = "seq" not in call or (workflow.is_continued and call["seq"] in preview.continued)
-        if not is_repeated and last_calls[call_signature(call["kind"], call)] != call["seq"]:
+        # A call that an earlier repair has not reached has no number.
+        is_open = call["seq"] in preview.continued if "seq" in call else not outcome_of(call)
+        is_repeated = workflow.is_continued and is_open
+        is_kept = (
+            not is_repeated
+            and not preview.is_prepared
+            and last_calls[call_signature(call["kind"], call)] is call
+        )
+        if not call.get("awaited", True) or not (is_repeated or is_kept):
             continue
         if _is_child(call) and (child := parse_run_id(call["runId"])):
             children.append(_Workflow(child, is_repeated, path))
         elif is_repeated:
             plan.repeated.append(workflow.planned(call))
-        # A child that an earlier repair has prepared keeps its script.
-        if not is_repeated and "error" in call and all("seq" in request for _, request in path):
+        if is_kept and "error" in call:
             plan.failed.append(workflow.planned(call))
             for key, request in path:
-                plan.failed_requests[str(key)].add(request["seq"])
+                if "seq" in request:
+                    plan.failed_requests[str(key)].add(request["seq"])
+                else:
+                    plan.failed_requests.setdefault(request["runId"], set())
     return children

@@ -128,6 +128,7 @@ class Preview:
     continued: set[int] = field(default_factory=set)  # numbers of those that a repair repeats or continues
     unreached: list[Call] = field(default_factory=list)  # of earlier runs
     first_step: int = 0
+    is_prepared: bool = False  # its script is stored, so it keeps its failed calls
 
 
 def lock(conn: Connection, key: RunKey) -> str | None:
@@ -162,7 +163,7 @@ def preview(conn: Connection, key: RunKey) -> Preview:
         script: dict[str, Any] = dict(repair.data)
         first = script["firstCause"]
         calls = [call for call in script["calls"] if call.get("step", first) >= first or not outcome_of(call)]
-        return Preview(unreached=[without(call, "seq", "step") for call in calls])
+        return Preview(unreached=[without(call, "seq", "step") for call in calls], is_prepared=True)
     if not (steps := _last_chapter(history(conn, key))):
         return Preview()
     requests, unreached, causes = _analyse(conn, key, steps, ())
@@ -225,6 +226,7 @@ def prepare(conn: Connection, key: RunKey, reason: str, consent: Consent) -> boo
     ending = _ending(steps)
     requests, calls, causes = _analyse(conn, key, steps, consent.failed.get(str(key), ()))
     _pass_to_children(conn, calls, reason, consent)
+    calls = [_reopened(conn, call, reason, consent) if consent.repeats(call) else call for call in calls]
     first = min([causes.first_step, *_correctable_steps(requests, causes)])
     for seq in causes.handled:
         requests[seq].call["failed"] = True
@@ -246,6 +248,14 @@ def prepare(conn: Connection, key: RunKey, reason: str, consent: Consent) -> boo
     return (
         not executed <= causes.failed or any(map(has_effect, calls)) or steps[0].input.kind is Kind.CONTINUED
     )
+
+
+def _reopened(conn: Connection, call: Call, reason: str, consent: Consent) -> Call:
+    """Return a call that an earlier repair has not reached, without the outcome that it would have got."""
+    call = without(call, *OUTCOME) | {"failed": True}
+    if call["kind"] == Kind.CHILD_WANTED and (child := parse_run_id(call["runId"])):
+        call["hasWork"] = prepare(conn, child, reason, consent)
+    return call
 
 
 def _extend_script(conn: Connection, key: RunKey, reason: str, consent: Consent) -> None:

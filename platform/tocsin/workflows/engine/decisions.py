@@ -40,7 +40,7 @@ from tocsin.workflows.engine.earlier_calls import (
 from tocsin.workflows.engine.identity import CallKeys, current_update
 from tocsin.workflows.engine.readings import Readings, with_aliases
 from tocsin.workflows.engine.repair import REFUSALS, ids_of
-from tocsin.workflows.engine.repetitions import RepetitionGuard
+from tocsin.workflows.engine.repetitions import Doubt, RepetitionGuard
 from tocsin.workflows.engine.timers import Timers
 from tocsin.workflows.errors import (
     ActivityError,
@@ -476,29 +476,35 @@ class Decisions(ABC):
             self._keys.reserve(ids)
         elif self.origin and is_new:
             ids = self._new_key(kind, fields, seq)
+        contested: set[str] = set()
         if self.is_repaired:
-            ids = self._with_aliases(kind, fields, ids, earlier, is_new=is_new)
+            aliases, contested = self._aliases(kind, fields, ids, earlier, is_new=is_new)
+            ids = ids | {"aliases": aliases} if aliases else ids
         request = self.decide(kind, **fields, **ids)
         if "withheld" in ids:
             self.guard.note_withheld(request)
         elif has_earlier_calls:
             is_repeatable = options is not None and _is_repeatable(options)
-            self.guard.note_request(request, earlier, is_new=is_new, is_repeatable=is_repeatable)
+            self.guard.note_request(
+                request, earlier, Doubt(request, is_repeatable, contested) if is_new else None
+            )
         return request
 
-    def _with_aliases(
+    def _aliases(
         self, kind: Kind, fields: dict[str, Any], ids: dict[str, Any], earlier: Call | None, *, is_new: bool
-    ) -> dict[str, Any]:
-        """Return the fields that identify a request, with its aliases; see `readings`."""
+    ) -> tuple[dict[str, str], set[str]]:
+        """Return the aliases of a request, and its UUIDs that may belong to other work; see `readings`."""
         readings = text_and_readings(kind, fields)[1]
         if not is_new:
             aliases = ids.get("aliases", {})
         elif earlier is not None:
             aliases = self.readings.of_repeated_call(readings, seen_readings(earlier))
         else:
-            aliases = self.readings.of_new_call(readings, self.earlier_calls.has_own_uuid, self.own_run_id)
-        self.readings.note_request(readings, aliases)
-        return ids | {"aliases": aliases} if aliases else ids
+            aliases = self.readings.of_new_call(readings, self.own_run_id)
+        unused = set() if earlier else self.readings.unused(readings) - aliases.keys()
+        contested = set(filter(self.earlier_calls.has_had, unused))
+        self.readings.note_request(readings, aliases, contested)
+        return aliases, contested
 
     def seen_by_services(self, value: T) -> T:
         """Return JSON that leaves the chapter, with the readings that a repair has kept."""

@@ -15,7 +15,7 @@ A call is the data of its request, and:
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import lru_cache
@@ -94,9 +94,7 @@ class EarlierCalls:
         self._by_signature: dict[str, deque[Call]] = defaultdict(deque)
         self._by_text: dict[str, deque[tuple[Call, list[str]]]] | None = None  # without their readings
         self._protected: dict[tuple[str, bool, bool], dict[str, Call]] = defaultdict(dict)
-        self._uses: dict[str, Counter[str]] = defaultdict(
-            Counter
-        )  # of each reading by function; with `_by_text`
+        self._seen_readings: set[str] = set()  # filled with `_by_text`
         self._delays: set[int] = {0}  # microseconds by which the calls that were made again are late
         for call in calls:
             run_id = call["runId"]
@@ -178,14 +176,13 @@ class EarlierCalls:
             for call in self._calls.values():
                 text, readings = text_and_readings(call["kind"], call)
                 self._by_text[text].append((call, readings))
-                for reading in set(seen_readings(call)):
-                    self._uses[reading][call["name"]] += 1
+                self._seen_readings.update(seen_readings(call))
         return self._by_text
 
-    def has_own_uuid(self, reading: str) -> bool:
-        """Return whether a UUID belongs to one item of earlier work. Several calls of a function would share it."""
+    def has_had(self, reading: str) -> bool:
+        """Return whether an earlier call was executed with this reading."""
         self._calls_by_text()
-        return max(self._uses[reading].values(), default=0) == 1
+        return reading in self._seen_readings
 
     def remove(self, call: Call) -> Call:
         """Remove and return a call."""

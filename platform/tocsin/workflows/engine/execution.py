@@ -448,9 +448,15 @@ class Execution(Decisions):
             return
         if self.mailbox.is_joined and not self.ended:
             return
-        for request in guard.resolve(self.earlier_calls, None if is_last_step else self._rehearse):
-            if request.seq in self._pending:  # a reset has requested it again
-                self._pending[request.seq].request.data["withheld"] = request.data["withheld"]
+        for request in guard.resolve(
+            self.earlier_calls, None if is_last_step else self._rehearse, self.own_run_id
+        ):
+            self.readings.aliases |= request.data.get("aliases", {})
+            if request.seq in self._pending:  # a reset may have requested it again
+                decided = {
+                    name: value for name, value in request.data.items() if name in ("withheld", "aliases")
+                }
+                self._pending[request.seq].request.data.update(from_json(decided))
         guard.forget_dropped(self._pending)
         if guard.stops and self._decided and self._decided[-1].kind in (Kind.SUCCEEDED, Kind.CANCELLED):
             self._decided.pop()

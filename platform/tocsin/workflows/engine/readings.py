@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 from uuid import NAMESPACE_URL, UUID, uuid5
@@ -68,20 +68,31 @@ class Readings:
         pairs = zip(new, earlier, strict=True) if len(new) == len(earlier) else ()
         return {reading: other for reading, other in pairs if reading != other}
 
-    def of_new_call(
-        self, new: Sequence[str], is_of_other_work: Callable[[str], bool], run_id: str
-    ) -> dict[str, str]:
-        """Return the aliases of a new call. A UUID that the earlier run has drawn for other work gets a new one."""
+    def of_new_call(self, new: Sequence[str], run_id: str) -> dict[str, str]:
+        """Return the aliases of a new call. A UUID that the services know for other work is replaced."""
         aliases = {reading: self.aliases[reading] for reading in new if reading in self.aliases}
-        for reading in self._drawn.intersection(new) - self._used:
-            if reading in self._taken or is_of_other_work(reading):
-                uuid = UUID(bytes=uuid5(NAMESPACE_URL, f"{run_id}/{UUID(reading)}").bytes, version=4)
-                aliases[reading] = str(uuid) if "-" in reading else uuid.hex
-        return aliases
+        return aliases | replacements(self._taken.intersection(self.unused(new)), run_id)
 
-    def note_request(self, readings: Sequence[str], aliases: Mapping[str, str]) -> None:
-        """Note the readings and the aliases of a request."""
+    def unused(self, readings: Iterable[str]) -> set[str]:
+        """Return the code's UUIDs among these readings that no request has had."""
+        return self._drawn.intersection(readings) - self._used
+
+    def note_request(
+        self, readings: Sequence[str], aliases: Mapping[str, str], contested: Container[str]
+    ) -> None:
+        """Note the readings and the aliases of a request. Earlier calls may still claim the `contested` UUIDs."""
         self.aliases |= aliases
-        for reading in self._drawn.intersection(readings):
+        for reading in self.unused(readings):
             self._used.add(reading)
-            self._taken.add(aliases.get(reading, reading))
+            if reading not in contested:
+                self._taken.add(aliases.get(reading, reading))
+
+
+def replacements(uuids: Iterable[str], run_id: str) -> dict[str, str]:
+    """Return a new UUID of the same spelling for each of these."""
+
+    def replacement(text: str) -> str:
+        uuid = UUID(bytes=uuid5(NAMESPACE_URL, f"{run_id}/{UUID(text)}").bytes, version=4)
+        return str(uuid) if "-" in text else uuid.hex
+
+    return {text: replacement(text) for text in sorted(uuids)}

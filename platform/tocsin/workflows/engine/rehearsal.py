@@ -42,7 +42,7 @@ def rehearse(copy: Execution, history: Sequence[Event]) -> Forecast:
     copy.replay(history, open_end=True)
     calls, chapter = copy.earlier_calls, copy.chapter
     results = _results_by_name(history, calls.remaining())
-    forecast = copy.guard.recording = Forecast(calls, {}, set())
+    forecast = copy.guard.recording = Forecast(calls, {}, set(), copy.readings.aliases)
     copy.guard.stops.clear()
     copy.continue_in(Rehearsing())
     idle_rounds = 0

@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature
+from tocsin.workflows.engine.readings import replacements
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Event
 from tocsin.workflows.values.plain_json import quoted
@@ -31,6 +32,7 @@ class Forecast:
     unreached: EarlierCalls
     path: dict[int, tuple[str, str | None]]  # name and earlier call of each request
     signatures: set[str]  # of its new requests
+    aliases: Mapping[str, str]
     is_followed: bool = True  # the real code has taken the same path so far
 
     def covers(self, request: Event) -> bool:
@@ -38,9 +40,12 @@ class Forecast:
         return self.is_followed or call_signature(request.kind, request.data) in self.signatures
 
 
-class _Doubt(NamedTuple):
+class Doubt(NamedTuple):
+    """New request. `contested` are its random UUIDs that earlier calls had, and may not share."""
+
     request: Event
     is_repeatable: bool
+    contested: set[str]
 
 
 class _Stop(NamedTuple):
@@ -56,15 +61,13 @@ class RepetitionGuard:
     """Doubts and withheld requests of one chapter, by the numbers of the requests."""
 
     def __init__(self) -> None:
-        self.doubts: dict[int, _Doubt] = {}
+        self.doubts: dict[int, Doubt] = {}
         self.stops: dict[int, _Stop] = {}
         self.forecast: Forecast | None = None
         self.recording: Forecast | None = None  # in a rehearsal, which has no doubts
 
-    def note_request(
-        self, request: Event, earlier: Call | None, *, is_new: bool, is_repeatable: bool
-    ) -> None:
-        """Note a request in or after a repair. `is_new` is false if the history has it."""
+    def note_request(self, request: Event, earlier: Call | None, doubt: Doubt | None) -> None:
+        """Note a request in or after a repair. It has no doubt if the history has it."""
         step = (request.data["name"], earlier["runId"] if earlier else None)
         if self.recording is not None:
             self.recording.path[request.seq] = step
@@ -73,8 +76,8 @@ class RepetitionGuard:
             return
         if self.forecast is not None and self.forecast.path.get(request.seq) != step:
             self.forecast.is_followed = False
-        if is_new and (earlier is None or "withheld" in earlier):
-            self.doubts[request.seq] = _Doubt(request, is_repeatable)
+        if doubt and (earlier is None or "withheld" in earlier):
+            self.doubts[request.seq] = doubt
 
     def note_withheld(self, request: Event) -> None:
         """Note a request whose event has `withheld`."""
@@ -87,31 +90,39 @@ class RepetitionGuard:
         details = end.data["details"]
         self.stops[end.seq] = _Stop(end.at, f"in the child {name} {details['cause']}", details["functions"])
 
-    def resolve(self, calls: EarlierCalls, rehearse: Callable[[], Forecast] | None) -> list[Event]:
-        """Decide all doubts, and return the requests that are now withheld. An ended chapter needs no rehearsal."""
+    def resolve(
+        self, calls: EarlierCalls, rehearse: Callable[[], Forecast] | None, run_id: str
+    ) -> list[Event]:
+        """Decide all doubts, and return the changed requests. An ended chapter needs no rehearsal."""
         doubts, self.doubts = self.doubts, {}
-        is_current = rehearse is None or bool(self.stops)
-        withheld = []
+        is_current = bool(self.stops)  # a stopping repair needs no further forecast
+        changed = []
         for doubt in doubts.values():
             request = doubt.request
-            if (stop_of_child := self.stops.get(request.data.get("child", 0))) is not None:
-                request.data["withheld"] = (
-                    stop_of_child.cause
-                )  # a handle cannot reach a child that has not started
-            elif self._endangered(doubt, calls):
-                if rehearse and not is_current:
-                    self.forecast, is_current = rehearse(), True
-                if call := self._endangered(doubt, calls):
-                    request.data["withheld"] = (
-                        f"before {_call_text(request.with_arguments().data)}, which may repeat the finished call "
-                        f"{_call_text(call)} with other arguments"
-                    )
-            if "withheld" in request.data:
+            is_unforeseen = doubt.contested and not (self.forecast and self.forecast.covers(request))
+            if rehearse and not is_current and (is_unforeseen or self._endangered(doubt, calls)):
+                self.forecast, is_current = rehearse(), True
+            if self.forecast and (
+                claimed := doubt.contested and doubt.contested.intersection(self.forecast.aliases.values())
+            ):
+                request.data["aliases"] = request.data.get("aliases", {}) | replacements(claimed, run_id)
+                changed.append(request)
+            if cause := self._cause_to_withhold(doubt, calls):
+                request.data["withheld"] = cause
                 self.note_withheld(request)
-                withheld.append(request)
-        return withheld
+                changed.append(request)
+        return changed
 
-    def _endangered(self, doubt: _Doubt, calls: EarlierCalls) -> Call | None:
+    def _cause_to_withhold(self, doubt: Doubt, calls: EarlierCalls) -> str | None:
+        request = doubt.request.with_arguments().data
+        if (stop_of_child := self.stops.get(request.get("child", 0))) is not None:
+            return stop_of_child.cause  # a handle cannot reach a child that has not started
+        if (call := self._endangered(doubt, calls)) is None:
+            return None
+        new, earlier = _call_text(request), _call_text(call)
+        return f"before {new}, which may repeat the finished call {earlier} with other arguments"
+
+    def _endangered(self, doubt: Doubt, calls: EarlierCalls) -> Call | None:
         """Return a finished call that the request may repeat."""
         request = doubt.request
         is_foreseen = self.forecast is not None and self.forecast.covers(request)
