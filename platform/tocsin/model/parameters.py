@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 Form = list[dict[str, Any]] | None
-CLASS, VALUE = "tocsin/class", "tocsin/value"  # see `workflows/values/tagged_form`
+CLASS, MODULE, VALUE = "tocsin/class", "tocsin/module", "tocsin/value"  # see `workflows/values/tagged_form`
 TYPED = "tocsin/typed"  # the only key of an object that holds a text typed on a command line
 SEALED = "tocsin/sealed"  # the only key of an object that holds an encoded value
 _MAX_KEY_CHARS = 80

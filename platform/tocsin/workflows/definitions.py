@@ -55,6 +55,7 @@ from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
 from tocsin.workflows.registry import find as find
 from tocsin.workflows.registry import made_by_workflows
 from tocsin.workflows.values import data
+from tocsin.workflows.values.payload import Payload
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -72,7 +73,9 @@ class Caller(Protocol):
 
     def may_decide(self) -> None: ...
     def checked(self, encode: Callable[..., R], *args: Any) -> R: ...
-    def activity(self, request: Activity[..., Any], values: data.Values) -> asyncio.Future[Any]: ...
+    def activity(
+        self, request: Activity[..., Any], values: data.Values, payload: Payload | None = None
+    ) -> asyncio.Future[Any]: ...
     def unrecorded_activity(
         self, request: Activity[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> asyncio.Future[Any]: ...
@@ -122,9 +125,9 @@ class Activity(Generic[P, R]):
         if not self.options.record_args:
             current_workflow.may_decide()
             return when_awaited(lambda: current_workflow.unrecorded_activity(self, args, kwargs))
-        values = checked(data.pack, self.function, args, kwargs)
+        payload = checked(data.encode_call, self.function, args, kwargs)
         current_workflow.may_decide()
-        return when_awaited(lambda: current_workflow.activity(self, values))
+        return when_awaited(lambda: current_workflow.activity(self, payload.fields, payload))
 
     @overload
     def __get__(
@@ -181,8 +184,7 @@ class Activity(Generic[P, R]):
 
     async def execute(self, values: Mapping[str, Any], instead: Callable[..., Any] | None = None) -> Any:
         """Run the function with packed arguments, or `instead` in a test; return the result as JSON."""
-        with decimal.localcontext(self.decimals):
-            return await run_function(instead or self.function, self.function, values, is_public=False)
+        return (await run_activity(self, Payload(dict(values)), instead)).fields["result"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,7 +208,7 @@ class Workflow(Generic[P, R]):
     def child(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Start it as a workflow with its own history, and await its result. Raises errors as activities do."""
         _refuse_replaced(workflows, self)
-        values = checked(data.pack, self.function, args, kwargs)
+        values = checked(data.encode_call, self.function, args, kwargs).fields
         current_workflow = calling_workflow(f"child workflow {self.name}")
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.child(self, values, awaited=True))
@@ -217,7 +219,7 @@ class Workflow(Generic[P, R]):
         Raises ActivityError with the reason `workflow_id_taken` if `if_running` or `if_ended` refuses the start.
         """
         _refuse_replaced(workflows, self)
-        values = checked(data.pack, self.function, args, kwargs)
+        values = checked(data.encode_call, self.function, args, kwargs).fields
         current_workflow = calling_workflow(f"child workflow {self.name}")
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.start_child(self, values))
@@ -274,25 +276,29 @@ def when_awaited(make_request: Callable[[], Awaitable[Any]]) -> Coroutine[Any, A
     return Wrapper(request())
 
 
+async def run_activity(
+    activity: Activity[..., Any], arguments: Payload, instead: Callable[..., Any] | None = None
+) -> Payload:
+    """Run the function of an activity, or `instead`; return its encoded result."""
+    with decimal.localcontext(activity.decimals):
+        return await run_function(instead or activity.function, activity.function, arguments, is_public=False)
+
+
 async def run_function(
-    function: Callable[..., Any],
-    annotated: Callable[..., Any],
-    values: Mapping[str, Any],
-    *,
-    is_public: bool = True,
-) -> Any:
-    """Run a function with packed arguments of the types in `annotated`; return its result as JSON.
+    function: Callable[..., Any], annotated: Callable[..., Any], arguments: Payload, *, is_public: bool = True
+) -> Payload:
+    """Run a function with arguments of the types in `annotated`; return its encoded result.
 
     A sync function runs in a thread.
     """
-    args, kwargs = data.unpack(annotated, values)
+    args, kwargs = data.take_arguments(annotated, arguments)
     if inspect.iscoroutinefunction(function):
         result = await function(*args, **kwargs)
     else:
         result = await asyncio.to_thread(function, *args, **kwargs)
         if inspect.isawaitable(result):  # a lambda or a callable object may return an awaitable
             result = await result
-    return data.pack_result(annotated, result, is_public=is_public)
+    return data.encode_result(annotated, result, is_public=is_public)
 
 
 def new_activity(function: Callable[..., Any], name: str, options: dict[str, Any]) -> Activity[..., Any]:

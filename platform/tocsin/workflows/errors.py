@@ -103,6 +103,20 @@ class ArgumentsError(DeterminismError):
         self.place = place
 
 
+class UnreadableResultError(DeterminismError):
+    """Workflow code whose annotation does not fit a result in its history."""
+
+    def __init__(self, place: int, activity: str, annotation: object, error: Exception) -> None:
+        type_name = annotation.__qualname__ if isinstance(annotation, type) else annotation
+        TocsinError.__init__(
+            self,
+            f"the workflow's code does not match its history: event {place} has a result of {activity} that cannot "
+            f"be read as {type_name} ({error}). Let the type accept earlier results, for example with a default "
+            "for a new field.",
+        )
+        self.place = place
+
+
 class PatchError(DeterminismError):
     """Workflow code that does not ask for a patch which its history has."""
 

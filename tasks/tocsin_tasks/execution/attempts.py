@@ -23,6 +23,7 @@ from tocsin.model.tasks.polling import LAST_POLL_SECONDS, POLL_SECONDS
 from tocsin.model.tasks.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
+from tocsin.workflows.values.payload import Payload
 from tocsin_tasks.execution.admission import Admission, Slot
 
 logger = logging.getLogger(__name__)
@@ -66,6 +67,9 @@ class Attempt:
     lent: bool = False  # whether its slot is lent to others
     stopped: Stop | None = None
     workflow_token: UUID | None = None  # of a local activity: the lease that covers it until it has a run
+    # Of a local activity, whose workflow is in this process.
+    arguments_payload: Payload | None = None
+    result_payload: Payload | None = None
     details: Any = None  # details of an activity's last heartbeat
     result: Result | None = None  # set when it has ended and waits to be stored
     on_stored: Callable[[], None] | None = None  # called when the database has confirmed the runner's outcome

@@ -41,7 +41,7 @@ from tocsin.workflows import codec, hooks
 from tocsin.workflows.activity_context import ActivityCancelled, ActivityContext, ActivityInfo, running
 from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.codec import each
-from tocsin.workflows.definitions import Activity
+from tocsin.workflows.definitions import Activity, run_activity
 from tocsin.workflows.errors import (
     CodecError,
     NewerRulesError,
@@ -56,6 +56,7 @@ from tocsin.workflows.history.rules import chapter_rules, rules_of_activity
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
 from tocsin.workflows.values.json_text import output_json
+from tocsin.workflows.values.payload import Payload
 from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (
@@ -298,15 +299,17 @@ class ActivityRunner(Runner):
             child=str(own_run(workflow, task["child"])) if workflow and "child" in task else "",
         )  # fmt: skip
         running.set(context)
-        function = _in_scope(activity, attempt, call)
+        arguments, function = attempt.arguments_payload or Payload(task), _in_scope(activity, attempt, call)
+        attempt.arguments_payload = None
         if self._host_loop is not None and _is_async(activity.function):
             function = partial(_call_on, self._host_loop, function)
         try:
             if uses_django() and _is_async(activity.function):
                 async with own_django_thread():
-                    result = await activity.execute(task, function)
+                    result = await run_activity(activity, arguments, function)
             else:
-                result = await activity.execute(task, function)
+                result = await run_activity(activity, arguments, function)
+            attempt.result_payload = result if attempt.slots is None else None
             return await self._with_codec(self._success, result)
         except _RaisedError as raised:
             return await self._with_codec(self._failure, attempt, raised.error)
@@ -314,11 +317,12 @@ class ActivityRunner(Runner):
             _log(activity, attempt, error)
             return await self._with_codec(self._failure, attempt, error)
 
-    def _success(self, result: Any) -> Outcome:
-        if (output := self._output(result)) is not None:
+    def _success(self, result: Payload) -> Outcome:
+        value = result.fields["result"]
+        if (output := self._output(value, result.texts.get("result"))) is not None:
             return Succeeded(output=output)
         message = (
-            f"its result has {json_size(result)} bytes, more than {self._limit}: store the data elsewhere and "
+            f"its result has {json_size(value)} bytes, more than {self._limit}: store the data elsewhere and "
             "return a reference to it"
         )
         return failed(Reason.PERMANENT, message)
@@ -339,9 +343,9 @@ class ActivityRunner(Runner):
             logger.exception("traceback_not_stored run_id=%s: the codec failed", attempt.key)
             return outcome
 
-    def _output(self, value: Any) -> Output | None:
+    def _output(self, value: Any, text: bytes | None = None) -> Output | None:
         """Return a value in its stored form; None if it is too long before the codec."""
-        if len(content := output_json(value)) > self._limit:
+        if len(content := output_json(value, text)) > self._limit:
             return None
         content = output_json(self.values.seal(value)) if self.values.has_codec else content
         return Output(content=content, content_type="application/json", size=len(content), truncated=False)

@@ -159,7 +159,6 @@ class Advancer:
                 page = await self._write(runs)
                 crash_points.point("step-handed-over")
                 activities.adopt(runs, since)
-            ended = await self._code.with_codec(list, map(self._code.values.opened, ended))
         if page.hold == "pause":  # further requests are stored as runs, which wait
             self._local_until = 0
             return NewInput(ended)

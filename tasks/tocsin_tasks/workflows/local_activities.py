@@ -30,8 +30,9 @@ from tocsin.store.attempts.overflow import Line
 from tocsin.store.attempts.records import Claimed, Ending, Lease
 from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows.engine.decisions import Decisions
+from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Event, Kind, gives_up
-from tocsin.workflows.values.json_text import decode_json
+from tocsin.workflows.values.payload import Payload
 from tocsin_tasks.execution.admission import Slot
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup
@@ -63,6 +64,7 @@ class LocalActivities:
         self._admission = group.attempts.admission
         self._ready: list[ChildRun] = []  # have a slot, but have not started
         self._slots: dict[int, Slot] = {}  # of the ready ones, by their numbers
+        self._payloads: dict[int, Payload | None] = {}  # also of the ready ones
         self._running: dict[int, _RunningActivity] = {}
 
     def __bool__(self) -> bool:
@@ -98,6 +100,7 @@ class LocalActivities:
         # Derived, because `uuid4` releases the GIL, which splits the batches that pass between the threads.
         token = self._workflow.claimed.lease.token.int
         self._ready = [replace(child, token=UUID(int=token ^ child.seq)) for child in local]
+        self._payloads = {event.seq: event.payload for event in requested if event.seq in self._slots}
         return [] if len(local) == len(children) else [child for child in children if child not in local]
 
     def _admit(self, child: ChildRun) -> bool:
@@ -154,7 +157,7 @@ class LocalActivities:
         return queued
 
     async def wait(self) -> tuple[list[Event], list[ChildRun]]:
-        """Wait for the first end; return results as inputs with encoded values, and activities that become runs.
+        """Wait for the first end; return results as inputs, and activities that become runs.
 
         An activity becomes a run if it failed, or if none has ended within LOCAL_SECONDS.
         """
@@ -224,7 +227,7 @@ class LocalActivities:
         deadline = clock.monotonic() + claimed.timeout
         return Attempt(
             claimed=claimed, deadline=deadline, lease_end=deadline, slot=self._slots.pop(child.seq),
-            workflow_token=workflow.lease.token,
+            workflow_token=workflow.lease.token, arguments_payload=self._payloads.pop(child.seq, None),
         )  # fmt: skip
 
 
@@ -246,6 +249,10 @@ def _with_details(running: _RunningActivity) -> ChildRun:
 
 
 def _end(running: _RunningActivity) -> Event:
-    output = running.attempt.result.output if running.attempt.result else None
-    result = decode_json(output.content) if output else None
-    return Event(kind=Kind.ACTIVITY_ENDED, at=clock.now(), data={"seq": running.child.seq, "result": result})
+    """Return the end of an activity that has succeeded. Its result is not encrypted yet."""
+    payload = running.attempt.result_payload
+    assert payload is not None
+    data: EventData = {"seq": running.child.seq, "result": payload.fields["result"]}
+    return Event(kind=Kind.ACTIVITY_ENDED, at=clock.now(), data=data).attach(
+        payload if payload.texts else None
+    )

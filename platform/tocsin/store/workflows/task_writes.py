@@ -141,7 +141,12 @@ def event_arguments(workflow_tasks: Sequence[WorkflowTask]) -> dict[str, Any]:
     """Return the arguments of STORE_TASKS and APPEND: new events, and items to remove from the inbox."""
     events = [
         [
-            {"number": number, "kind": event.kind, "at": event.at, "data": with_text(event.data)}
+            {
+                "number": number,
+                "kind": event.kind,
+                "at": event.at,
+                "data": with_text(event.data, event.payload),
+            }
             for number, event in enumerate(workflow_task.events, start=workflow_task.history + 1)
         ]
         for workflow_task in workflow_tasks

@@ -55,12 +55,13 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.event_loop.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
 from tocsin.workflows.history.event_data import EventData, Outcome, from_json
-from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind, json_size
+from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind, json_size, without
 from tocsin.workflows.history.rules import CURRENT_RULES, UNRECORDED_VALUE_LIMIT
 from tocsin.workflows.options import ActivityOptions, WorkflowOptions
 from tocsin.workflows.values import data
 from tocsin.workflows.values.added_fields import RecordClasses
 from tocsin.workflows.values.contents import Contents
+from tocsin.workflows.values.payload import Payload
 from tocsin.workflows.values.plain_json import observer
 
 log = logging.getLogger(__name__)
@@ -299,10 +300,14 @@ class Decisions(ABC):
         self.loop.causes.note(error, -self._seq)
         raise error
 
-    def within_limit(self, value: T, subject: str) -> T:
+    def within_limit(self, value: T, subject: str, payload: Payload | None = None) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
         limit = MAX_VALUE_BYTES if self.rules.records_refusals else UNRECORDED_VALUE_LIMIT
-        return self.checked(_within_limit, value, subject, limit) if self.rules.limits_value_size else value
+        return (
+            self.checked(_within_limit, value, subject, limit, payload)
+            if self.rules.limits_value_size
+            else value
+        )
 
     def decide(self, kind: Kind, arguments: Any = None, **fields: Unpack[EventData]) -> Event:
         """Add a decision. `arguments` are those of an activity that does not record them."""
@@ -368,8 +373,10 @@ class Decisions(ABC):
 
     # Activities, children and tasks of other kinds.
 
-    def activity(self, request: Activity[..., Any], values: data.Values) -> asyncio.Future[Any]:
-        """Request an activity."""
+    def activity(
+        self, request: Activity[..., Any], values: data.Values, payload: Payload | None = None
+    ) -> asyncio.Future[Any]:
+        """Request an activity. `payload` is that of its arguments."""
         options, definition = request.options, activities.get(request.name)
         # The worker then finds the options itself.
         is_registered = definition is not None and definition.options is options
@@ -378,7 +385,7 @@ class Decisions(ABC):
             {"options": changed_options} if changed_options or request.function is elsewhere else {}
         )
         fields = {"name": request.name, **values, **options_field}
-        future = self._request(request.function, fields, options)
+        future = self._request(request.function, fields, options, payload)
         self._limit_waiting(future, options)
         return future
 
@@ -403,8 +410,11 @@ class Decisions(ABC):
         digest = self._record.digests.pop(seq, None)
         try:
             # Also without encoding, so that the later checks of this step keep their numbers.
-            if values := self.checked(lambda: None if digest else data.pack(request.function, args, kwargs)):
-                return self.activity(request, fields | {"digest": digest_of(values), "arguments": values})
+            if payload := self.checked(
+                lambda: None if digest else data.encode_call(request.function, args, kwargs)
+            ):
+                values = {"digest": digest_of(payload.fields), "arguments": payload.fields}
+                return self.activity(request, fields | values, payload)
             return self.activity(request, fields | {"digest": digest})
         except Exception:
             self._seq_after_error = seq
@@ -461,10 +471,17 @@ class Decisions(ABC):
         return handle
 
     def _decide_request(
-        self, kind: Kind, fields: dict[str, Any], options: ActivityOptions | None = None
+        self,
+        kind: Kind,
+        fields: dict[str, Any],
+        options: ActivityOptions | None = None,
+        payload: Payload | None = None,
     ) -> Event:
         self.may_decide()
-        self.within_limit(fields, f"the arguments of {fields['name']}")
+        values = (
+            without(fields, "arguments") | fields.get("arguments", {}) if "arguments" in fields else fields
+        )
+        self.within_limit(values, f"the arguments of {fields['name']}", payload)
         seq = self._seq + 1
         if self._is_volatile:
             fields["volatile"] = True
@@ -481,6 +498,8 @@ class Decisions(ABC):
             aliases, contested = self._aliases(kind, fields, ids, earlier, is_new=is_new)
             ids = ids | {"aliases": aliases} if aliases else ids
         request = self.decide(kind, **fields, **ids)
+        if payload is not None and payload.texts and "aliases" not in ids:
+            request.attach(payload)
         if "withheld" in ids:
             self.guard.note_withheld(request)
         elif has_earlier_calls:
@@ -538,16 +557,20 @@ class Decisions(ABC):
         return call
 
     def _request(
-        self, returns: Callable[..., Any] | None, fields: dict[str, Any], options: ActivityOptions
+        self,
+        returns: Callable[..., Any] | None,
+        fields: dict[str, Any],
+        options: ActivityOptions,
+        payload: Payload | None = None,
     ) -> asyncio.Future[Any]:
-        request = self._decide_request(Kind.ACTIVITY_WANTED, fields, options)
+        request = self._decide_request(Kind.ACTIVITY_WANTED, fields, options, payload)
         stop = partial(self._stop, request.seq)
         future = StoppableFuture(self.loop, stop) if options.wait_for_stop else self.loop.create_future()
         self._await(request, future, returns)
         return future
 
     def _await(self, request: Event, future: asyncio.Future[Any], returns: Callable[..., Any] | None) -> None:
-        self._pending[request.seq] = Pending(request, future, returns)
+        self._pending[request.seq] = Pending(request.without_payload(), future, returns)
         future.add_done_callback(partial(self._drop_cancelled, request.seq))
 
     def _stop(self, seq: int, future: StoppableFuture) -> bool:
@@ -764,8 +787,8 @@ def _is_repeatable(options: ActivityOptions) -> bool:
     return not is_unrepeatable(options.retry_policy.model_dump(mode="json", by_alias=True))
 
 
-def _within_limit(value: T, subject: str, limit: int) -> T:
-    if not data.is_accepted.get() and (size := json_size(value)) > limit:
+def _within_limit(value: T, subject: str, limit: int, payload: Payload | None) -> T:
+    if not data.is_accepted.get() and (size := json_size(value, payload)) > limit:
         raise PermanentError(
             f"{subject}: {size} bytes of JSON, more than the limit of {limit}. "
             "Store the data elsewhere and pass its key, or split it into batches."

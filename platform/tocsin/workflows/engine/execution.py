@@ -42,9 +42,16 @@ from tocsin.workflows.engine.repair import Script, corrected_key
 from tocsin.workflows.engine.repetitions import REPAIR_STOPPED, Forecast
 from tocsin.workflows.engine.stacks import short_stacks
 from tocsin.workflows.engine.timers import is_limit
-from tocsin.workflows.errors import ActivityError, ArgumentsError, DeterminismError, PatchError, describe
+from tocsin.workflows.errors import (
+    ActivityError,
+    ArgumentsError,
+    DeterminismError,
+    PatchError,
+    UnreadableResultError,
+    describe,
+)
 from tocsin.workflows.event_loop.loop import Wrapper
-from tocsin.workflows.history.event_data import Continued, EventData, RequestEnded, Reset, from_json
+from tocsin.workflows.history.event_data import Continued, EventData, Reset, from_json
 from tocsin.workflows.history.events import (
     ENDINGS,
     ENDS_OF_REQUESTS,
@@ -60,6 +67,7 @@ from tocsin.workflows.history.events import (
 )
 from tocsin.workflows.history.rules import CURRENT_RULES, Rules, chapter_rules, rules_of_chapter
 from tocsin.workflows.values import data
+from tocsin.workflows.values.payload import Payload
 from tocsin.workflows.values.signatures import signature_of
 
 log = logging.getLogger(__name__)
@@ -103,6 +111,7 @@ class Execution(Decisions):
         self._cancelled: str | None = None
         self._cancel_next: str | None = None  # request that the code has not received yet
         self._failed_tasks: list[asyncio.Task[Any]] = []  # of this step
+        self._unreadable: UnreadableResultError | None = None  # explains a difference from the history
 
     @property
     def progress(self) -> int:
@@ -377,14 +386,14 @@ class Execution(Decisions):
 
     def _count(self, event: Event) -> None:
         self.events += 1
-        self.last = event
+        self.last = event.without_payload()
         if event.kind is Kind.CONTINUED:
             self.began_before, self.began = self.began, self.events
             self.chapter_bytes = 0
             self._history = None if self._history is None else []
         self.chapter_bytes += event.size
         if self._history is not None:
-            self._history.append(event)
+            self._history.append(self.last)
 
     # Repairs; see `repair`.
 
@@ -582,7 +591,7 @@ class Execution(Decisions):
                 self.guard.note_stopped_child(event, self._pending[event.seq].request.data["name"])
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.pop(event.seq, None)
-                self._end(self._pending.pop(event.seq), event.data)
+                self._end(self._pending.pop(event.seq), event)
             case Kind.SIGNAL | Kind.UPDATE:
                 self._jumps = []
                 self.mailbox.receive(event)
@@ -778,26 +787,30 @@ class Execution(Decisions):
 
     # Results of activities.
 
-    def _end(self, pending: Pending, ended: RequestEnded) -> None:
+    def _end(self, pending: Pending, end: Event) -> None:
         if pending.future.done() or pending.is_stopping:  # the code has cancelled the activity
             return
-        if "error" in ended:
-            self._raise_in(pending, ended)
+        if "error" in end.data:
+            self._raise_in(pending, end.data)
             return
-        result = data.fresh(ended.get("result"))
+        payload = end.payload or Payload({"result": end.data.get("result")})
+        if pending.returns is None:
+            pending.future.set_result(data.fresh(payload.fields["result"]))
+            return
         try:
-            pending.future.set_result(
-                self._note_input(self._context.run(data.result_of, pending.returns, result))
-                if pending.returns
-                else result
-            )
+            result = self._context.run(data.take_result, pending.returns, payload)
+            pending.future.set_result(self._note_input(result))
         except Exception as error:
             # Not a failure of the activity: a repair corrects the annotation, and must not execute it again.
             if isinstance(error, ValueError):
                 text = f"its result is of another type: {error}"
             else:  # raised by a validator, or pydantic cannot read the class
                 text = f"its result cannot be read: {describe(error)}"
-            pending.future.set_exception(ActivityError(pending.request.data["name"], "result", text))
+            name = pending.request.data["name"]
+            if self._answers.is_replay:
+                annotation = signature_of(pending.returns).resolved.get("return", Any)
+                self._unreadable = UnreadableResultError(self.events, name, annotation, error)
+            pending.future.set_exception(ActivityError(name, "result", text))
 
     # Comparison of the history with the decisions of the code.
 
@@ -819,11 +832,14 @@ class Execution(Decisions):
                 if not self._classes.are_same(recorded.data.get(name), decision.data.get(name)):
                     before, now = (data.quoted(event.data.get(name)) for event in (recorded, decision))
                     raise ArgumentsError(self.events, str(recorded), name, before, now)
+        self._unreadable = None  # the recorded code has met the same error
         # The recorded time counts, even if the code now computes another.
         if decision.kind is Kind.TIMER_WANTED:
             self._timers.move(decision.seq, datetime.fromisoformat(recorded.data["fireAt"]).astimezone(UTC))
 
     def _differs(self, recorded: str, decision: Event | None) -> DeterminismError:
+        if self._unreadable is not None:
+            return self._unreadable
         python = f"Python {self.loop.first_python}" if self.loop.first_python not in ("", PYTHON) else ""
         error = decision.data.get("error", "") if decision and decision.kind is Kind.FAILED else ""
         return DeterminismError(

@@ -106,7 +106,7 @@ class RepetitionGuard:
                 claimed := doubt.contested and doubt.contested.intersection(self.forecast.aliases.values())
             ):
                 request.data["aliases"] = request.data.get("aliases", {}) | replacements(claimed, run_id)
-                changed.append(request)
+                changed.append(request.attach(None))  # the payload has the UUIDs without their aliases
             if cause := self._cause_to_withhold(doubt, calls):
                 request.data["withheld"] = cause
                 self.note_withheld(request)

@@ -22,6 +22,7 @@ import msgspec
 
 from tocsin.json_body import VALUE_LIMIT
 from tocsin.workflows.history.event_data import EventData, from_json
+from tocsin.workflows.values.payload import Payload
 
 Fields = TypeVar("Fields", bound=Mapping[str, Any])
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
@@ -100,12 +101,23 @@ class Event:
     precedes: int = field(default=0, compare=False)
     arguments: dict[str, Any] | None = field(default=None, compare=False, repr=False)  # that are not recorded
     _size: int = field(default=0, init=False, compare=False, repr=False)
+    # Of the values in `data` or `arguments`. `replace` drops it, because it may change them.
+    payload: Payload | None = field(default=None, init=False, compare=False, repr=False)
+
+    def attach(self, payload: Payload | None) -> Event:
+        """Set the payload, and return the event."""
+        object.__setattr__(self, "payload", payload)
+        return self
+
+    def without_payload(self) -> Event:
+        """Return the event for a holder that outlives its workflow task. It shares its data."""
+        return self if self.payload is None else replace(self)
 
     @property
     def size(self) -> int:
         """Bytes of the data as JSON, measured once."""
         if not self._size:
-            object.__setattr__(self, "_size", json_size(self.data))
+            object.__setattr__(self, "_size", json_size(self.data, self.payload))
         return self._size
 
     def with_arguments(self) -> Event:
@@ -140,8 +152,13 @@ def deadline_in(chapter: Iterable[Event]) -> str | None:
     return deadlines[-1] if deadlines else None
 
 
-def json_size(value: Any) -> int:
-    """Return the number of bytes of a JSON value."""
+def json_size(value: Any, payload: Payload | None = None) -> int:
+    """Return the number of bytes of a JSON value. A document may have a payload with the texts of its fields."""
+    if payload is not None and (names := payload.texts.keys() & value.keys()):
+        # Each text takes the place of one digit.
+        return json_size(value | dict.fromkeys(names, 0)) + sum(
+            len(payload.texts[name]) - 1 for name in names
+        )
     try:
         return len(msgspec.json.encode(value))
     except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate

@@ -63,8 +63,15 @@ class Rules:
 
         self.records_refusals = number >= 6  # a replay checks each value again, and needs the same refusals
 
+        since_7 = number >= 7
+        self.keeps_iterables = since_7  # an `Iterable` arrives as an iterator, which sending uses up
+        self.keeps_undeclared_keys = since_7  # a TypedDict arrives without the keys that it does not declare
+        self.names_modules = since_7  # a subclass is found by its name alone
+        self.guards_masked_secrets = since_7  # a secret in a result arrives with asterisks as its value
+        self.reads_own_types = since_7  # serializers apply only in models; a subclass of `str` is unreadable
 
-CURRENT_RULES = Rules(6)
+
+CURRENT_RULES = Rules(7)
 UNRECORDED_VALUE_LIMIT = 4 * 1024 * 1024  # bytes of JSON in the chapters without `records_refusals`
 # The rules of the chapter whose code is running; the current rules outside of workflows.
 chapter_rules: ContextVar[Rules] = ContextVar("tocsin_rules", default=CURRENT_RULES)

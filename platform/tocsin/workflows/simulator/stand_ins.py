@@ -40,6 +40,7 @@ from tocsin.workflows.history.events import Event
 from tocsin.workflows.simulator import celery_stand_in, django_thread
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
+from tocsin.workflows.values.payload import Payload
 
 logger = logging.getLogger(__name__)
 MAX_SIMULATED_ATTEMPTS = 1000
@@ -135,10 +136,9 @@ def execute_child(request: Event, stand_in: Callable[..., Any]) -> tuple[timedel
     duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
     workflow = workflows.get(request.data["name"])
     try:
-        work = run_function(
-            _surrounded(stand_in, nullcontext), workflow.function if workflow else elsewhere, request.data
-        )
-        return duration, {"result": django_thread.call(partial(_complete, work))}
+        annotated = workflow.function if workflow else elsewhere
+        work = run_function(_surrounded(stand_in, nullcontext), annotated, Payload(dict(request.data)))
+        return duration, {"result": django_thread.call(partial(_complete, work)).fields["result"]}
     except Exception as error:
         return duration, {"reason": "raised", "error": describe(error)}
 

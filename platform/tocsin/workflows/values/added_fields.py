@@ -18,12 +18,12 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from tocsin.model.parameters import CLASS, VALUE
+from tocsin.model.parameters import CLASS, MODULE, VALUE
 from tocsin.workflows.values.contents import ATOMS, Contents
 from tocsin.workflows.values.declared import fields_of, is_record
 from tocsin.workflows.values.plain_json import to_json
 
-_TAGS = frozenset({CLASS, VALUE})
+_TAGS = frozenset({CLASS, MODULE, VALUE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,8 @@ class RecordClasses:
             return len(recorded) == len(current) and all(map(self.are_same, recorded, current))
         if not (isinstance(recorded, dict) and isinstance(current, dict)):
             return False
-        if not all(self.are_same(recorded[key], current[key]) for key in recorded.keys() & current.keys()):
+        shared_keys = (recorded.keys() & current.keys()) - {MODULE}  # a release may move a class
+        if not all(self.are_same(recorded[key], current[key]) for key in shared_keys):
             return False
         return recorded.keys() == current.keys() or any(
             self._explains(fields, recorded, current) for fields in self._fields.values()

@@ -17,7 +17,7 @@ from types import NoneType
 from typing import Any
 from uuid import UUID
 
-from pydantic import BaseModel, Secret, SecretBytes, SecretStr
+from pydantic import BaseModel
 from pydantic_core import TzInfo
 
 from tocsin.workflows.history.rules import chapter_rules
@@ -26,9 +26,9 @@ from tocsin.workflows.values.contents import ATOMS, columns_of, extra_fields
 from tocsin.workflows.values.declared import Declared, Shape, fields_of, is_record, shape_for, shape_of
 from tocsin.workflows.values.generics import generic_origin
 from tocsin.workflows.values.plain_json import key_text, loss, objects_in, quoted, sort_key
+from tocsin.workflows.values.replacements import SECRETS
 from tocsin.workflows.values.unset_fields import is_equal, unset_names
 
-SECRETS = (SecretStr, SecretBytes, Secret)
 _COMPARABLE = ATOMS | {UUID, Decimal, date, timedelta}  # `==` is exact within each of these classes
 _WITHOUT_ZONE = frozenset({NoneType, timezone, TzInfo})
 _set_fields = attrgetter("__pydantic_fields_set__")
@@ -138,6 +138,13 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
         )
     if type(received) is BaseModel and chapter_rules.get().refuses_lost_parts:
         return " is annotated as BaseModel, so it would arrive without its fields"
+    if not declared.is_validated and declared.serializing_annotation(sent) is not None:
+        is_kept = isinstance(received, type(sent)) or declared.serializing_annotation(received) is not None
+        return (
+            None
+            if is_kept
+            else f" is a {type(sent).__name__}, but would arrive as a {type(received).__name__}"
+        )
     shape = shape_for(sent, declared)
     if shape is None:
         return _loss(sent, received) or (_lost_subclass(sent, received) if declared.alternatives else None)
@@ -201,7 +208,7 @@ def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> 
                 change = difference(sent[key], received[received_keys[key]], shape.part(key), is_public)
             if change:
                 return f"[…]{change}"
-        elif key in shape.named or shape_of(shape.keys, type(key)):
+        elif key in shape.named or shape_of(shape.keys, type(key)) or _is_undeclared(key, shape):
             return f" would arrive without {quoted(key)}"
         else:
             converted.append(key)
@@ -216,6 +223,11 @@ def _key_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> 
         ):
             return f"[…]{change}"
     return None
+
+
+def _is_undeclared(key: Any, shape: Shape) -> bool:
+    """Return whether a key must arrive although its TypedDict does not declare it."""
+    return bool(shape.named) and isinstance(key, str) and chapter_rules.get().keeps_undeclared_keys
 
 
 def _loss(sent: Any, received: Any) -> str | None:

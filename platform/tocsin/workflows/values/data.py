@@ -3,8 +3,8 @@
 Each value passes through `encoding`, which checks it with `decoding` and `comparison`. Chapters without
 `Rules.checks_round_trip` write plain JSON with the checks of their time, because a replay compares it.
 
-A value is encoded once, when it is received. Code always gets a new copy, so changes to the copy do not affect
-the history, and the first execution gets the same values as each replay.
+A value is encoded once, into a `Payload`. Code always gets a copy that was decoded from the JSON, so changes to the
+copy do not affect the history, and the first execution gets the same values as each replay.
 """
 
 from __future__ import annotations
@@ -19,16 +19,19 @@ from pydantic import PydanticUserError, ValidationError
 
 from tocsin.model.parameters import TYPED as TYPED
 from tocsin.workflows.errors import NotJsonError
-from tocsin.workflows.history.rules import chapter_rules
+from tocsin.workflows.history.rules import CURRENT_RULES, chapter_rules
 from tocsin.workflows.values import tagged_form
 from tocsin.workflows.values.declared import declared_by
-from tocsin.workflows.values.decoding import decode, decode_result, invalid, is_of_plain_type
-from tocsin.workflows.values.encoding import encode, refuse_secrets
-from tocsin.workflows.values.encoding import is_accepted as is_accepted
+from tocsin.workflows.values.decoding import decode, decode_result, for_receiver, invalid, is_of_plain_type
+from tocsin.workflows.values.encoding import NO_COPY, Encoded, encode
+from tocsin.workflows.values.json_text import encode_json
+from tocsin.workflows.values.payload import Payload
 from tocsin.workflows.values.plain_json import field_values, is_simple, objects_in
 from tocsin.workflows.values.plain_json import fresh as fresh
 from tocsin.workflows.values.plain_json import quoted as quoted
 from tocsin.workflows.values.plain_json import to_json as to_json
+from tocsin.workflows.values.refusals import Place, refuse_secrets
+from tocsin.workflows.values.refusals import is_accepted as is_accepted
 from tocsin.workflows.values.signatures import Signature, signature_of
 
 Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
@@ -37,15 +40,54 @@ _CONTAINERS = (list, dict, set, frozenset, tuple)
 
 def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
     """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them, NotJsonError."""
+    return encode_arguments(function, args, kwargs).fields
+
+
+def encode_call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Payload:
+    """Encode the arguments of a call that is awaited. Also raises NotJsonError if its result could never be read."""
+    signature = signature_of(function)
+    if not (signature.has_readable_result or is_accepted.get()) and chapter_rules.get().records_refusals:
+        _check_result_type(signature, function)
+    return encode_arguments(function, args, kwargs)
+
+
+def _check_result_type(signature: Signature, function: Callable[..., Any]) -> None:
+    annotation = signature.types.get("return", Any)
+    try:
+        declared_by(annotation).adapter  # noqa: B018
+    except PydanticUserError as error:
+        reason = error.message.partition(". ")[0].rstrip(".")
+        raise NotJsonError(
+            f"the result of {getattr(function, '__name__', function)} could not be read ({reason}): change the "
+            "annotation, or add a pydantic serializer and validator with Annotated"
+        ) from None
+    signature.has_readable_result = chapter_rules.get() is CURRENT_RULES
+
+
+def encode_arguments(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Payload:
+    """Encode the arguments of a call. Raises the errors of `pack`."""
     signature = signature_of(function)
     if not kwargs and len(args) == signature.plain_count and all(map(is_simple, args)):
-        return {"args": list(args), "kwargs": {}}
+        return Payload({"args": list(args), "kwargs": {}})
     bound = signature.parameters.bind(*args, **kwargs)
     if not chapter_rules.get().checks_round_trip:
-        return _pack_unchecked(signature, bound)
+        return Payload(_pack_unchecked(signature, bound))
     for name, value in bound.arguments.items():
-        bound.arguments[name] = _each(signature, name, partial(encode, signature, name), value)
-    return {"args": list(bound.args), "kwargs": bound.kwargs}
+        bound.arguments[name] = _each(signature, name, partial(encode, place=Place(signature, name)), value)
+    positional: Sequence[Encoded] = bound.args
+    named: Mapping[str, Encoded] = bound.kwargs
+    texts = {"args": b"[%b]" % b",".join(part.text or encode_json(part.form) for part in positional)}
+    if named:
+        pairs = (
+            b"%b:%b" % (encode_json(name), part.text or encode_json(part.form))
+            for name, part in named.items()
+        )
+        texts["kwargs"] = b"{%b}" % b",".join(pairs)
+    fields = {
+        "args": [part.form for part in positional],
+        "kwargs": {name: part.form for name, part in named.items()},
+    }
+    return Payload(fields, texts, signature, [bound])
 
 
 def pack_untyped(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
@@ -62,14 +104,21 @@ def pack_result(function: Callable[..., Any], result: Any, *, is_public: bool = 
 
     `is_public` is false for activities, whose results only workflow code reads; see `tagged_form`.
     """
+    return encode_result(function, result, is_public=is_public).fields["result"]
+
+
+def encode_result(function: Callable[..., Any], result: Any, *, is_public: bool) -> Payload:
+    """Encode the result of a function. Raises NotJsonError."""
     if is_simple(result):
-        return result
+        return Payload({"result": result})
     signature = signature_of(function)
     if not chapter_rules.get().checks_round_trip:
         if _has_union(signature.types.get("return", Any)):
             _refuse_changed_class(result, partial(result_of, function), "the result")
-        return to_json(result)
-    return encode(signature, "return", result, is_public)
+        return Payload({"result": to_json(result)})
+    encoded = encode(result, Place(signature, "return", is_public))
+    texts = {"result": encoded.text or encode_json(encoded.form)}
+    return Payload({"result": encoded.form}, texts, signature, [encoded])
 
 
 def _each(signature: Signature, name: str, change: Callable[[Any], Any], value: Any) -> Any:
@@ -149,6 +198,39 @@ def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[lis
     bound = signature.parameters.bind(*args, **fresh(kwargs or {}))
     bound.arguments.update({name: typed(name, value) for name, value in bound.arguments.items()})
     return list(bound.args), dict(bound.kwargs)
+
+
+def take_arguments(function: Callable[..., Any], payload: Payload) -> tuple[list[Any], dict[str, Any]]:
+    """Return what `unpack` does, from the sender's copies if this is the first receiver."""
+    signature = signature_of(function)
+    if (bound := _take_copy(signature, payload)) is None:
+        return unpack(function, payload.fields)
+
+    def typed(name: str, encoded: Encoded) -> Any:
+        annotation = signature.types.get(name, Any)
+        if encoded.copy is not NO_COPY:
+            return for_receiver(declared_by(annotation), encoded.copy)
+        try:
+            return decode(annotation, fresh(encoded.form))
+        except ValidationError as error:
+            raise invalid(error, f"argument {name}") from None
+
+    for name, value in bound.arguments.items():
+        bound.arguments[name] = _each(signature, name, partial(typed, name), value)
+    return list(bound.args), dict(bound.kwargs)
+
+
+def take_result(function: Callable[..., Any], payload: Payload) -> Any:
+    """Return what `result_of` does, from the sender's copy if this is the first receiver."""
+    signature = signature_of(function)
+    if (encoded := _take_copy(signature, payload)) is None or encoded.copy is NO_COPY:
+        return result_of(function, fresh(payload.fields["result"]))
+    return for_receiver(declared_by(signature.types.get("return", Any)), encoded.copy)
+
+
+def _take_copy(signature: Signature, payload: Payload) -> Any:
+    """Remove and return what the sender has decoded. Earlier rules read a tagged form differently than its sender."""
+    return payload.take_copy(signature) if chapter_rules.get() is CURRENT_RULES else None
 
 
 def result_of(function: Callable[..., Any], value: Any) -> Any:

@@ -20,9 +20,10 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import pydantic
-from pydantic import BaseModel, ConfigDict, PydanticUserError, StringConstraints, TypeAdapter
+from pydantic import BaseModel, PydanticUserError, StringConstraints, TypeAdapter
 
 from tocsin.workflows.history.rules import chapter_rules
+from tocsin.workflows.values.adapters import adapter_for, has_own_serializer
 from tocsin.workflows.values.contents import ATOMS, MAX_CACHED
 from tocsin.workflows.values.generics import generic_origin, implied_by, substituted, substituted_fields
 from tocsin.workflows.values.plain_json import objects_in, sort_key
@@ -30,6 +31,7 @@ from tocsin.workflows.values.plain_json import objects_in, sort_key
 _DATETIMES = (pydantic.AwareDatetime, pydantic.PastDatetime, pydantic.FutureDatetime)
 _QUALIFIERS = ("Required", "NotRequired", "ReadOnly", "Final")
 _ABSTRACT = (abc.MutableMapping, abc.Mapping, abc.MutableSet, abc.Set)
+_ITERABLES = (abc.Iterable, abc.Generator)
 _SEQUENCES = (list, tuple, deque)
 _ACTIVE_SCHEMAS = ("function", "call", "set", "frozenset")
 
@@ -42,6 +44,7 @@ class Declared:
 
     def __init__(self, *annotations: Any, is_validated: bool = False) -> None:
         self._annotations, self.is_validated = annotations, is_validated
+        self._rules = chapter_rules.get()
         self.alternatives: dict[type, list[Any]] = defaultdict(list)
         self._literals: list[Any] = []
         for annotation in annotations:
@@ -53,12 +56,29 @@ class Declared:
 
     @cached_property
     def adapter(self) -> TypeAdapter[Any]:
-        """Adapter that accepts a number as a text, since the command line sends `7` as a number."""
+        """Adapter that reads the values. Raises PydanticUserError."""
         (annotation,) = self._annotations
-        try:
-            return TypeAdapter(annotation, config=ConfigDict(coerce_numbers_to_str=True))
-        except PydanticUserError:  # models have their own configuration
-            return TypeAdapter(annotation)
+        return adapter_for(annotation, self._rules)
+
+    @cached_property
+    def has_own_serializers(self) -> bool:
+        """Whether this position or a part of it has a serializer that plain JSON would ignore."""
+        return self._rules.reads_own_types and has_own_serializer(self.adapter.core_schema)
+
+    @cached_property
+    def serialized(self) -> list[tuple[type, Any]]:
+        """Classes with a serializer at this position, each with its annotation."""
+        pairs = (pair for annotation in self._annotations for pair in _serialized(annotation))
+        return list(pairs) if self._rules.reads_own_types else []
+
+    def serializing_annotation(self, value: Any) -> Any:
+        """Return the annotation whose serializer writes a value; None if there is none."""
+        return next((annotation for cls, annotation in self.serialized if isinstance(value, cls)), None)
+
+    @cached_property
+    def schema_types(self) -> set[str]:
+        """Types of the pydantic schema and of all schemas in it."""
+        return {part["type"] for part in self.schemas if isinstance(part.get("type"), str)}
 
     @cached_property
     def has_parts(self) -> bool:
@@ -117,10 +137,10 @@ class Declared:
 def declared_by(annotation: Any) -> Declared:
     """Return the classes of an annotation."""
     if isinstance(annotation, type):
-        return _cached(annotation)
+        return _cached(annotation, chapter_rules.get().number)
     try:
         # Unions are equal in any order, but are read in theirs.
-        return _cached(annotation, repr(annotation), chapter_rules.get().infers_type_arguments)
+        return _cached(annotation, repr(annotation), chapter_rules.get().number)
     except TypeError:  # the annotation cannot be hashed
         return Declared(annotation)
 
@@ -148,10 +168,30 @@ def _alternatives(annotation: Any, is_validated: bool) -> Iterator[tuple[type, A
         yield from _alternatives(annotation.__supertype__, is_validated)
     elif type(origin or annotation).__name__ == "TypeAliasType":  # of typing or of typing_extensions
         yield from _alternatives(substituted((origin or annotation).__value__, annotation), is_validated)
+    elif (origin or annotation) in _ITERABLES and chapter_rules.get().keeps_iterables:
+        yield list, list[args[0]] if args else list  # type: ignore[valid-type]
     elif isinstance(cls := origin or annotation, type) and cls not in (Any, object):
         yield datetime if cls in _DATETIMES else dict if _is_typed_dict(cls) else cls, annotation
     elif annotation is None:
         yield NoneType, NoneType
+
+
+def _serialized(annotation: Any) -> Iterator[tuple[type, Any]]:
+    origin, args = get_origin(annotation), get_args(annotation)
+    if origin is Annotated and any(map(_is_serializer, args[1:])):
+        classes = [cls for cls, _ in _alternatives(args[0], is_validated=True)]
+        yield from ((cls, annotation) for cls in classes or [object])
+    elif origin is Annotated:
+        yield from _serialized(args[0])
+    elif origin in (Union, UnionType) or getattr(origin, "_name", "") in _QUALIFIERS:
+        for member in args:
+            yield from _serialized(member)
+    elif type(origin or annotation).__name__ == "TypeAliasType":
+        yield from _serialized(substituted((origin or annotation).__value__, annotation))
+
+
+def _is_serializer(metadata: Any) -> bool:
+    return isinstance(metadata, pydantic.PlainSerializer | pydantic.WrapSerializer)
 
 
 def _is_validator(metadata: Any) -> bool:
@@ -283,7 +323,10 @@ def _parts(cls: type, annotation: Any) -> tuple[dict[Any, Any], Any, Any]:
 def _hints(cls: type) -> dict[str, Any]:
     """Return the annotations of the fields of a class."""
     if hasattr(cls, "__pydantic_fields__"):
-        hints = {name: field.annotation for name, field in cls.__pydantic_fields__.items()}
+        hints = {
+            name: field.rebuild_annotation() if any(map(_is_serializer, field.metadata)) else field.annotation
+            for name, field in cls.__pydantic_fields__.items()
+        }
         if (origin := generic_origin(cls)) is not cls and chapter_rules.get().infers_type_arguments:
             hints |= {name: _hints(origin)[name] for name, hint in hints.items() if _has_placeholder(hint)}
         return hints

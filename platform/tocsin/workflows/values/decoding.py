@@ -19,6 +19,7 @@ from tocsin.workflows.values.plain_json import (
     quoted,
     sort_key,
 )
+from tocsin.workflows.values.replacements import SECRETS, with_unreadable_secrets, without_iterators
 
 
 def decode(annotation: Any, value: Any) -> Any:
@@ -56,8 +57,8 @@ def invalid(error: ValidationError, name: str) -> ValueError:
 def _received(annotation: Any, value: Any, validate: Callable[[Declared, Any], Any]) -> Any:
     """Return a stored value with its types. Tags are read by the current rules, which its sender may have used."""
     if chapter_rules.get() is CURRENT_RULES or not tagged_form.has_tags(value):
-        typed = validate(declared := declared_by(annotation), value)
-        return typed if declared.is_inert or not Contents(typed).has(set, frozenset) else _ordered(typed)
+        declared = declared_by(annotation)
+        return for_receiver(declared, validate(declared, value))
     token = chapter_rules.set(CURRENT_RULES)
     try:
         return _received(annotation, value, validate)
@@ -65,8 +66,24 @@ def _received(annotation: Any, value: Any, validate: Callable[[Declared, Any], A
         chapter_rules.reset(token)
 
 
+def for_receiver(declared: Declared, typed: Any) -> Any:
+    """Return a validated value whose sets have a fixed order, and whose masked secrets cannot be read."""
+    if declared.is_inert:
+        return typed
+    contents = Contents(typed)
+    if contents.has(*SECRETS) and chapter_rules.get().guards_masked_secrets:
+        typed = with_unreadable_secrets(typed)
+    return _ordered(typed) if contents.has(set, frozenset) else typed
+
+
 def validated(declared: Declared, value: Any) -> Any:
     """Return the plain or the tagged form with its types. Raises ValueError."""
+    typed = _validated_lazily(declared, value)
+    has_iterators = "generator" in declared.schema_types and chapter_rules.get().keeps_iterables
+    return without_iterators(typed) if has_iterators else typed
+
+
+def _validated_lazily(declared: Declared, value: Any) -> Any:
     if declared.alternatives and tagged_form.has_tags(value):
         return declared.adapter.validate_python(tagged_form.restored(value, declared), strict=False)
     try:

@@ -16,6 +16,7 @@ from typing import Any
 from tocsin.model.tasks.task_kinds import TASK_KINDS, kinds_that
 from tocsin.workflows.history.events import json_size
 from tocsin.workflows.values.json_text import LARGE_BYTES, decode_json, encode_json
+from tocsin.workflows.values.payload import Payload
 
 EXACT = "exact"
 OMITTED = "tocsin/omitted"  # key of the placeholder for a large value that was not read
@@ -29,13 +30,18 @@ _BODY_FIELDS = {name: kind.body_field for name, kind in TASK_KINDS.items() if ki
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
 
 
-def with_text(document: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_text(document: Mapping[str, Any], payload: Payload | None = None) -> Mapping[str, Any]:
     """Return the document for a jsonb column, with the text of the fields that are long or would change."""
+    known_texts = payload.texts if payload else {}
     fields, texts = dict(document), []
     for name, value in document.items():
         if type(value) is int or (type(value) is str and name not in _VALUES and "\0" not in value):
             continue  # most fields, so they are spared the calls
-        if name in _VALUES and value and len(text := encode_json(value)) > TEXT_ONLY_BYTES:
+        if (
+            name in _VALUES
+            and value
+            and len(text := known_texts.get(name) or encode_json(value)) > TEXT_ONLY_BYTES
+        ):
             del fields[name]
             texts.append(b'"%b":%b' % (name.encode(), text))
         elif not _is_kept(value):
@@ -129,5 +135,5 @@ def _is_kept(value: Any) -> bool:
         return all(map(_is_kept, value))
     if isinstance(value, dict) and value:
         keys = [(len(key), key) for key in map(str.encode, value)]
-        return keys == sorted(keys) and all(map(_is_kept, value.values()))
+        return keys == sorted(keys) and all(map(_is_kept, (*value, *value.values())))
     return True

@@ -28,9 +28,9 @@ def encode_json(value: Any) -> bytes:
     return exact_text(value) or json.dumps(value).encode()
 
 
-def output_json(value: Any) -> bytes:
+def output_json(value: Any, text: bytes | None = None) -> bytes:
     """Return a result as the output of its run, with the spaces of `json.dumps` up to SPACED_BYTES."""
-    text = encode_json(value)
+    text = text or encode_json(value)
     return text if len(text) > SPACED_BYTES else json.dumps(value).encode()
 
 

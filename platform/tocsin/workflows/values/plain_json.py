@@ -18,7 +18,8 @@ from tocsin.config.variables import read_variable
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.values.contents import ATOMS, JSON_CLASSES, Contents
-from tocsin.workflows.values.json_text import exact_text
+from tocsin.workflows.values.json_text import encode_json, exact_text
+from tocsin.workflows.values.replacements import Items
 
 # Receives the values that the code of a workflow encodes; see `added_fields`.
 observer: ContextVar[Callable[[Contents], None] | None] = ContextVar("tocsin_encoded", default=None)
@@ -36,24 +37,31 @@ def to_json(value: Any, contents: Contents | None = None) -> Any:
 
 
 def to_lossy_json(value: Any, contents: Contents, exclude: Any = None) -> Any:
-    """Return a value as plain JSON that shares no objects with it, without the parts in pydantic's `exclude`.
+    """Return the JSON of `plain_form`."""
+    return value if is_simple(value) else plain_form(value, contents, exclude)[0]
+
+
+def plain_form(value: Any, contents: Contents, exclude: Any = None) -> tuple[Any, bytes]:
+    """Return a value as plain JSON that shares no objects with it, and its text. `exclude` is that of pydantic.
 
     Sets are sorted, because their order depends on the process. Raises NotJsonError for a value without a JSON form,
     such as NaN, an incomplete character or an open file.
     """
-    if is_simple(value):
-        return value
     if observe := observer.get():
         observe(contents)
+    # The serializer of a model takes `Items` for an iterator, and empties it.
+    saved = [(items, list(items)) for items in contents.by_class.get(Items, ())]
     try:
         plain = to_jsonable_python(_sorted(value) if contents.has(set, frozenset) else value, exclude=exclude)
-        if exact_text(plain, contents if contents.by_class.keys() <= JSON_CLASSES else None):
-            return plain
-        text = json.dumps(plain, ensure_ascii=False, allow_nan=False)
-        text.encode()
+        if text := exact_text(plain, contents if contents.by_class.keys() <= JSON_CLASSES else None):
+            return plain, text
+        plain = json.loads(json.dumps(plain, ensure_ascii=False, allow_nan=False).encode())
     except ValueError as error:
         raise NotJsonError(f"{quoted(value)} is not valid JSON: {error}") from None
-    return json.loads(text)
+    finally:
+        for items, content in saved:
+            items[:] = content
+    return plain, encode_json(plain)
 
 
 def is_simple(value: Any) -> bool:

@@ -33,6 +33,7 @@ class Signature:
     resolved: dict[str, Any]
     unresolved: dict[str, str]  # errors of the annotations that cannot be resolved
     computes_defaults: bool | None = None  # cache of `data.computes_defaults`
+    has_readable_result: bool = False  # `data.encode_call` has checked it
 
     @property
     def types(self) -> dict[str, Any]:

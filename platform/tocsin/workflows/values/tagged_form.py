@@ -5,8 +5,9 @@ The tagged form names a class wherever the annotation alone does not determine i
     {"tocsin/class": "CardPayment", "cents": 250, "card": "visa"}
     {"tocsin/class": "datetime", "tocsin/value": "2026-03-01T10:00:00+01:00[Europe/Berlin]"}
 
-A name is only looked up among the classes that are declared at its position, and their subclasses. Nothing is
-imported, and all values are validated.
+A name is only looked up among the classes that are declared at its position, and their subclasses. A subclass also
+has its module in the tag. Nothing is imported, and all values are validated. A value whose annotation has a
+serializer is written by that, without a tag.
 
 `is_public` marks the result of a workflow, a query or an update, which other programs read as JSON. It keeps all
 fields of its plain form, has offsets instead of time zones, and leaves out excluded fields.
@@ -18,17 +19,19 @@ import base64
 import dataclasses
 import inspect
 import json
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime, time
 from enum import Enum
 from itertools import chain
-from typing import Any
+from typing import Any, Union
 
 import msgspec
 from pydantic import RootModel
+from pydantic_core import PydanticSerializationError
 
-from tocsin.model.parameters import CLASS, VALUE
+from tocsin.model.parameters import CLASS, MODULE, VALUE
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.values import zoned_times
@@ -48,7 +51,10 @@ from tocsin.workflows.values.plain_json import (
     to_json,
     to_lossy_json,
 )
+from tocsin.workflows.values.replacements import ChosenDict
 from tocsin.workflows.values.unset_fields import unset_fields, unset_names
+
+_TYPED_DICT = "typed dict"  # in place of the name of a class, which a dict does not know
 
 
 def _entries(value: Any, shape: Shape) -> Iterable[tuple[Any, Any]]:
@@ -64,6 +70,8 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
     `tags_all` is for values that validation cannot give their types: keys and members of sets, which are hashed
     before it, and `Shape.generic_fields`.
     """
+    if value is not None and (annotation := declared.serializing_annotation(value)) is not None:
+        return _serialized(value, annotation)
     shape = None if type(value) in ATOMS else shape_for(value, declared)
     if shape is None:
         return to_json(value)
@@ -72,7 +80,7 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
     content: Any
     match shape.kind:
         case "record":
-            return _tagged_record(value, shape, is_public)
+            return _tagged_record(value, shape, declared, is_public)
         case "mapping":
             keys = [tagged(key, shape.keys, is_public, tags_all=tags_all) for key in value]
             parts = [
@@ -82,6 +90,9 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
             has_int_keys = (
                 is_public and not (needs_tag or shape.keys.is_union) and set(map(type, value)) == {int}
             )
+            if has_text_keys and _may_become_record(shape, declared):
+                fields = dict(zip(keys, parts, strict=True))
+                return {**(fields if is_public else {}), CLASS: _TYPED_DICT, VALUE: fields}
             if has_text_keys or has_int_keys:
                 return dict(zip(map(str, keys), parts, strict=True))
             keys = [tagged(key, shape.keys, is_public, tags_all=True) for key in value]
@@ -104,7 +115,25 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
     return {CLASS: shape.cls.__name__, VALUE: content} if needs_tag else content
 
 
-def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]:
+def _may_become_record(shape: Shape, declared: Declared) -> bool:
+    """Return whether a TypedDict shares its position with a model or a dataclass."""
+    is_typed_dict = (
+        bool(shape.named) and not declared.is_validated and chapter_rules.get().keeps_undeclared_keys
+    )
+    return is_typed_dict and any(map(is_record, declared.alternatives))
+
+
+def _serialized(value: Any, annotation: Any) -> Any:
+    try:
+        return to_json(declared_by(annotation).adapter.dump_python(value, mode="json", warnings=False))
+    except PydanticSerializationError as error:
+        raise NotJsonError(f"{quoted(value)} is not valid JSON: {error}") from None
+
+
+def _tagged_record(record: Any, shape: Shape, declared: Declared, is_public: bool) -> dict[str, Any]:
+    tag = {CLASS: shape.cls.__name__}
+    if shape.cls not in declared.alternatives and chapter_rules.get().names_modules:
+        tag[MODULE] = shape.cls.__module__
     omitted = {*shape.excluded, *unset_names(record, shape)}
     if dataclasses.is_dataclass(record):
         omitted |= {field.name for field in dataclasses.fields(record) if not field.init}
@@ -116,8 +145,10 @@ def _tagged_record(record: Any, shape: Shape, is_public: bool) -> dict[str, Any]
     if is_public:
         with suppress(NotJsonError):
             if isinstance(plain := to_lossy_json(record, Contents(record)), dict) and plain != fields:
-                return {**plain, CLASS: shape.cls.__name__, VALUE: fields}
-    return {CLASS: shape.cls.__name__, **fields}
+                return {**plain, **tag, VALUE: fields}
+    if MODULE in tag:  # earlier releases would take it for a field
+        return {**(fields if is_public else {}), **tag, VALUE: fields}
+    return {**tag, **fields}
 
 
 def _tagged_field(name: str, value: Any, shape: Shape) -> Any:
@@ -170,8 +201,10 @@ def restored(node: Any, declared: Declared) -> Any:
         return member
     if not isinstance(node, list | dict):
         return node
+    if isinstance(node, dict) and node.get(CLASS) == _TYPED_DICT:
+        return _typed_dict(node.get(VALUE), declared)
     if isinstance(node, dict) and CLASS in node:
-        shape = _named_shape(node[CLASS], declared)
+        shape = _named_shape(node[CLASS], node.get(MODULE), declared)
         content = node.get(VALUE, {name: part for name, part in node.items() if name != CLASS})
         try:
             return _instance(content, shape)
@@ -179,6 +212,15 @@ def restored(node: Any, declared: Declared) -> Any:
             raise ValueError(f"{quoted(content)} is not a valid {shape.cls.__name__}") from error
     container = shape_of(declared, type(node))
     return node if container is None else _restored_parts(node, container)
+
+
+def _typed_dict(content: Any, declared: Declared) -> ChosenDict:
+    if not isinstance(content, dict) or (shape := shape_of(declared, dict)) is None:
+        raise ValueError(f"{quoted(content)} is not a valid value of its annotation")
+    annotation = Union[tuple(declared.alternatives[dict])]  # type: ignore[valid-type]  # noqa: UP007
+    return ChosenDict(
+        declared_by(annotation).adapter.validate_python(_restored_parts(content, shape), strict=False)
+    )
 
 
 def _restored_parts(node: Any, shape: Shape) -> Any:
@@ -192,12 +234,20 @@ def _restored_parts(node: Any, shape: Shape) -> Any:
     return [restored(part, shape.part(index)) for index, part in enumerate(node)]
 
 
-def _named_shape(name: Any, declared: Declared) -> Shape:
+def _named_shape(name: Any, module: Any, declared: Declared) -> Shape:
     for cls in chain(declared.alternatives, _subclasses(filter(is_record, declared.alternatives))):
-        if cls.__name__ == name and (shape := shape_of(declared, cls)):
+        if cls.__name__ == name and _is_of_module(cls, module) and (shape := shape_of(declared, cls)):
             return shape
     expected = " or ".join(cls.__name__ for cls in declared.alternatives)
-    raise ValueError(f"unknown class {name!r:.80} for {expected}: import the module that defines it")
+    full_name = f"{module}.{name}" if module else name
+    raise ValueError(f"unknown class {full_name!r:.200} for {expected}: import the module that defines it")
+
+
+def _is_of_module(cls: type, module: Any) -> bool:
+    """Return whether a module defines a class, or imports it after a move. A script has another name in a worker."""
+    if module in (None, cls.__module__) or "__main__" in (module, cls.__module__):
+        return True
+    return getattr(sys.modules.get(str(module)), cls.__name__, None) is cls
 
 
 def _subclasses(classes: Iterable[type]) -> Iterator[type]:

@@ -14,7 +14,7 @@ from tocsin.workflows.engine.execution import Execution
 from tocsin.workflows.errors import NotJsonError, PermanentError
 from tocsin.workflows.history.events import Kind
 from tocsin.workflows.testing import run
-from tocsin.workflows.values import data, encoding
+from tocsin.workflows.values import data, refusals
 
 
 @activity
@@ -46,8 +46,8 @@ def refuse_everything(value: Any, place: str, contents: Any) -> None:
 def test_stricter_checks_and_other_words_change_no_replay(is_recorded, monkeypatch) -> None:
     flow = run(sender, is_recorded)
     assert [item if item == 1 else item[0] for item in flow.result] == ["NotJsonError"] * 2 + [1, 1]
-    monkeypatch.setattr(encoding, "refuse_secrets", refuse_everything)
-    monkeypatch.setattr(encoding, "_with_place", lambda error, place: NotJsonError("other words"))
+    monkeypatch.setattr(refusals, "refuse_secrets", refuse_everything)
+    monkeypatch.setattr(refusals, "with_place", lambda error, place: NotJsonError("other words"))
     monkeypatch.setattr(decisions, "MAX_VALUE_BYTES", 1)
     execution = Execution(sender, "")
     execution.replay(flow.history)  # compares the result

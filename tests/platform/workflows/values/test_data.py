@@ -41,6 +41,7 @@ from pydantic import (
 
 from tests.platform.workflows.values.generated_types import TYPES, Colour, Size
 from tocsin import activity, json_body, workflow
+from tocsin.model.parameters import VALUE
 from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history.events import Kind
 from tocsin.workflows.history.rules import Rules, chapter_rules
@@ -531,7 +532,7 @@ def test_value_for_a_type_variable_keeps_its_class(annotation: Any, value: Any) 
 
 
 def test_json_in_a_generic_field_has_no_tags_that_the_previous_release_would_keep() -> None:
-    assert stored(Box[dict[str, list[int]]], LabelledBox({"a": [1]}))["content"] == {"a": [1]}
+    assert stored(Box[dict[str, list[int]]], LabelledBox({"a": [1]}))[VALUE]["content"] == {"a": [1]}
 
 
 @pytest.mark.parametrize(

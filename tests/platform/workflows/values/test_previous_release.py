@@ -1,4 +1,4 @@
-"""Generated values have the stored form that release 0.5.0 gives them, or get the same refusal."""
+"""Generated values have the stored form that release 0.5.0 gives them, or get the same refusal, by its rules."""
 
 import importlib
 import json
@@ -19,7 +19,6 @@ from pydantic import SecretStr, ValidationError
 from tests.platform.workflows.values.generated_types import SCALARS, TYPES
 from tests.platform.workflows.values.test_data import described, rules, taking
 from tests.support import previous
-from tocsin.workflows.history.rules import CURRENT_RULES
 from tocsin.workflows.values import data
 
 STRAYS = [
@@ -90,7 +89,7 @@ def test_values_have_the_form_or_the_refusal_of_release_0_5(old_data, count):
                 values.append(draws.draw(generated.values))
         for annotation, value in combinations(generated.annotation, values, dice):
             place = dice.choice(["argument", "result", "public result"])
-            with rules(min(dice.randint(2, 20), CURRENT_RULES.number)):
+            with rules(min(dice.randint(2, 20), 6)):
                 steps, error = outcome(old_data, annotation, value, place)
                 assert outcome(data, annotation, value, place) == (steps, error), (annotation, value, place)
             counts["refused" if error else "tagged" if "tocsin/class" in steps[0] else "plain"] += 1
