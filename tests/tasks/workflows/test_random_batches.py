@@ -30,6 +30,9 @@ def each(operators: list[Operator], action: Callable[[Operator], None]) -> None:
         list(pool.map(act, operators))
 
 
+FORMER_VIOLATIONS = (400_005, 400_046)  # seeds
+
+
 def _report(operator: Operator, problems: list[str]) -> str:
     program = f"{operator.tag} ending={operator.ending}"
     return "\n".join(
@@ -65,7 +68,7 @@ def start_release_0_6(incidents: Incidents):
 @pytest.mark.slow
 def test_printed_commands_end_a_batch_and_repeat_nothing_unasked(sharded_incidents: Incidents) -> None:
     chosen = os.environ.get("BATCH_SEEDS")
-    check(sharded_incidents, map(int, chosen.split(",")) if chosen else range(20))
+    check(sharded_incidents, map(int, chosen.split(",")) if chosen else (*range(20), *FORMER_VIOLATIONS))
 
 
 def test_further_batches(sharded_incidents: Incidents, search_seed: int) -> None:

@@ -23,27 +23,17 @@ from sqlalchemy.dialects.postgresql import insert
 
 from tocsin.ids import RunKey
 from tocsin.store.schema.tables import workflow_inbox
-from tocsin.store.shards.arrays import key_arguments
-from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.transactions import driver
-from tocsin.store.workflows import sql
 from tocsin.store.workflows.messages import table_key
+from tocsin.store.workflows.task_writes import hand_over_statement
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import MESSAGES, Event, Kind
 from tocsin.workflows.values.exact_json import from_text, with_text
 
 
-def statement(pairs: Sequence[tuple[RunKey, RunKey]]) -> tuple[str, dict[str, Any]]:
-    """Return the statement and its arguments for pairs of an old and a new run."""
-    old = [old for old, _ in pairs]
-    new = key_arguments([new for _, new in pairs])
-    arguments = key_arguments(old) | {"new_jobs": new["jobs"], "new_times": new["scheduled_times"]}
-    return Days.of_keys(old).bind(sql.HAND_OVER), arguments
-
-
 def hand_over(conn: Connection, old: RunKey, new: RunKey) -> None:
     """Move the inbox of a run that `repairs.end` has ended."""
-    text, arguments = statement([(old, new)])
+    text, arguments = hand_over_statement([(old, new)])
     driver(conn).execute(text.encode(), arguments)
 
 

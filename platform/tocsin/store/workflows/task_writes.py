@@ -17,7 +17,7 @@ from tocsin.store.shards.arrays import array, bytes_array, key_arguments, text_a
 from tocsin.store.shards.async_connections import Connection, execute_long
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.transitions import creation, details, workflows
-from tocsin.store.workflows import hand_over, sql, streams
+from tocsin.store.workflows import sql, streams
 from tocsin.store.workflows.workflow_tasks import ChildRun, WorkflowTask
 from tocsin.workflows.history.events import GIVEN_UP, STOPPED, Kind
 from tocsin.workflows.values.exact_json import outline_of, task_with_text, with_text
@@ -51,7 +51,7 @@ async def store(
         arguments = key_arguments([key for key, _ in children]) | child_arguments(workflow_tasks, children)
         await conn.execute(days.bind(creation.START_CHILDREN), arguments)
         if continued := continued_children(children):
-            await conn.execute(*hand_over.statement(continued))
+            await conn.execute(*hand_over_statement(continued))
         ended = {keys[n - 1] for n, status, _ in stored if status in FINAL}
         ended_partitions = {key.partition for key in ended}
         if parents := {key for key, _ in children if key.partition in ended_partitions} - ended:
@@ -221,3 +221,11 @@ def stopped_arguments(
         if event.kind is Kind.DROPPED and event.data.get("waits") == "child"
     ]
     return key_arguments(children) if children else None
+
+
+def hand_over_statement(pairs: Sequence[tuple[RunKey, RunKey]]) -> tuple[str, dict[str, Any]]:
+    """Return the statement of `hand_over` and its arguments, for pairs of an old and a new run."""
+    old = [old for old, _ in pairs]
+    new = key_arguments([new for _, new in pairs])
+    arguments = key_arguments(old) | {"new_jobs": new["jobs"], "new_times": new["scheduled_times"]}
+    return Days.of_keys(old).bind(sql.HAND_OVER), arguments

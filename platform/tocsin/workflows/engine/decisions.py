@@ -494,12 +494,15 @@ class Decisions(ABC):
         elif self.origin and is_new:
             ids = self._new_key(kind, fields, seq)
         contested: set[str] = set()
+        readings = text_and_readings(kind, fields)[1] if self.is_repaired else []
         if self.is_repaired:
-            aliases, contested = self._aliases(kind, fields, ids, earlier, is_new=is_new)
+            aliases, contested = self._aliases(readings, ids, earlier, is_new=is_new)
             ids = ids | {"aliases": aliases} if aliases else ids
         request = self.decide(kind, **fields, **ids)
         if payload is not None and payload.texts and "aliases" not in ids:
             request.attach(payload)
+        if readings and is_new and earlier is None:
+            self.readings.note_new_request(request, readings, contested)
         if "withheld" in ids:
             self.guard.note_withheld(request)
         elif has_earlier_calls:
@@ -510,10 +513,9 @@ class Decisions(ABC):
         return request
 
     def _aliases(
-        self, kind: Kind, fields: dict[str, Any], ids: dict[str, Any], earlier: Call | None, *, is_new: bool
+        self, readings: list[str], ids: dict[str, Any], earlier: Call | None, *, is_new: bool
     ) -> tuple[dict[str, str], set[str]]:
         """Return the aliases of a request, and its UUIDs that may belong to other work; see `readings`."""
-        readings = text_and_readings(kind, fields)[1]
         if not is_new:
             aliases = ids.get("aliases", {})
         elif earlier is not None:
@@ -527,6 +529,7 @@ class Decisions(ABC):
 
     def seen_by_services(self, value: T) -> T:
         """Return JSON that leaves the chapter, with the readings that a repair has kept."""
+        self.readings.replace_claimed(self.own_run_id)
         return cast(T, with_aliases(value, self.readings.aliases)) if self.readings.aliases else value
 
     def _new_key(self, kind: Kind, fields: dict[str, Any], seq: int) -> dict[str, Any]:

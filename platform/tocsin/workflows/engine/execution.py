@@ -449,23 +449,27 @@ class Execution(Decisions):
         return [*events, *self._step(reset), *self._pass_outcomes()]
 
     def _resolve_doubts(self) -> None:
-        """Withhold the requests that may repeat finished work; see `repetitions`."""
+        """Withhold the requests that may repeat finished work, and complete the aliases of new ones."""
         guard = self.guard
+        is_guarded = bool(guard.doubts or guard.stops)
         is_last_step = self.ended or self.is_finishing
         # The rest of a script may still reach the earlier calls.
-        if not (guard.doubts or guard.stops) or (self._answers.is_repair and not is_last_step):
+        if not (is_guarded or self.is_repaired) or (self._answers.is_repair and not is_last_step):
             return
         if self.mailbox.is_joined and not self.ended:
             return
-        for request in guard.resolve(
-            self.earlier_calls, None if is_last_step else self._rehearse, self.own_run_id
-        ):
-            self.readings.aliases |= request.data.get("aliases", {})
+        withheld = guard.resolve(self.earlier_calls, None if is_last_step else self._rehearse)
+        self.readings.replace_claimed(
+            self.own_run_id, guard.forecast.aliases.values() if guard.forecast else ()
+        )
+        for request in (*withheld, *self.readings.end_step()):
             if request.seq in self._pending:  # a reset may have requested it again
                 decided = {
                     name: value for name, value in request.data.items() if name in ("withheld", "aliases")
                 }
                 self._pending[request.seq].request.data.update(from_json(decided))
+        if not is_guarded:
+            return
         guard.forget_dropped(self._pending)
         if guard.stops and self._decided and self._decided[-1].kind in (Kind.SUCCEEDED, Kind.CANCELLED):
             self._decided.pop()

@@ -3,6 +3,7 @@
 A request may repeat an earlier call although these *readings* differ. The services have then seen the earlier
 reading, while the code has the new one. The new one becomes an *alias*: later calls are executed with the earlier
 reading in its place. The history keeps the code's own values, and each request records its aliases.
+The new requests of one step get their aliases at its end, so that their order makes no difference.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from tocsin.clock import to_micros
+from tocsin.workflows.history.events import Event
 
 _READING = re.compile(
     r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d{1,6})?(?:Z|[+-]\d\d:\d\d)?"  # ISO 8601
@@ -52,6 +54,8 @@ class Readings:
         self._drawn: set[str] = set()  # UUIDs of the code, in both spellings
         self._used: set[str] = set()  # those of them that a request has had
         self._taken: set[str] = set()  # UUIDs that the services know for them
+        self._new_requests: list[tuple[Event, Sequence[str]]] = []  # of this step, with their readings
+        self._contested: set[str] = set()  # their UUIDs that earlier calls may still claim
 
     def note_uuid(self, uuid: UUID) -> None:
         """Note a random UUID of the code."""
@@ -86,6 +90,29 @@ class Readings:
             self._used.add(reading)
             if reading not in contested:
                 self._taken.add(aliases.get(reading, reading))
+
+    def note_new_request(self, request: Event, readings: Sequence[str], contested: set[str]) -> None:
+        """Note a request of this step that repeats no call."""
+        self._new_requests.append((request, readings))
+        self._contested |= contested
+
+    def replace_claimed(self, run_id: str, foreseen_aliases: Iterable[str] = ()) -> None:
+        """Give new work other UUIDs in place of those that belong to an earlier call."""
+        if self._contested:
+            self.aliases |= replacements(
+                self._contested & {*self.aliases.values(), *foreseen_aliases}, run_id
+            )
+
+    def end_step(self) -> list[Event]:
+        """Add the step's later aliases to its new requests, and return the changed requests."""
+        changed = []
+        for request, readings in self._new_requests:
+            aliases = {reading: self.aliases[reading] for reading in readings if reading in self.aliases}
+            if aliases != request.data.get("aliases", {}):
+                request.data["aliases"] = aliases
+                changed.append(request.attach(None))  # the payload has the code's own readings
+        self._new_requests, self._contested = [], set()
+        return changed
 
 
 def replacements(uuids: Iterable[str], run_id: str) -> dict[str, str]:

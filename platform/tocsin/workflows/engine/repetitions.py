@@ -14,7 +14,6 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature
-from tocsin.workflows.engine.readings import replacements
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Event
 from tocsin.workflows.values.plain_json import quoted
@@ -90,28 +89,21 @@ class RepetitionGuard:
         details = end.data["details"]
         self.stops[end.seq] = _Stop(end.at, f"in the child {name} {details['cause']}", details["functions"])
 
-    def resolve(
-        self, calls: EarlierCalls, rehearse: Callable[[], Forecast] | None, run_id: str
-    ) -> list[Event]:
-        """Decide all doubts, and return the changed requests. An ended chapter needs no rehearsal."""
+    def resolve(self, calls: EarlierCalls, rehearse: Callable[[], Forecast] | None) -> list[Event]:
+        """Decide all doubts, and return the withheld requests. An ended chapter needs no rehearsal."""
         doubts, self.doubts = self.doubts, {}
         is_current = bool(self.stops)  # a stopping repair needs no further forecast
-        changed = []
+        withheld = []
         for doubt in doubts.values():
             request = doubt.request
             is_unforeseen = doubt.contested and not (self.forecast and self.forecast.covers(request))
             if rehearse and not is_current and (is_unforeseen or self._endangered(doubt, calls)):
                 self.forecast, is_current = rehearse(), True
-            if self.forecast and (
-                claimed := doubt.contested and doubt.contested.intersection(self.forecast.aliases.values())
-            ):
-                request.data["aliases"] = request.data.get("aliases", {}) | replacements(claimed, run_id)
-                changed.append(request.attach(None))  # the payload has the UUIDs without their aliases
             if cause := self._cause_to_withhold(doubt, calls):
                 request.data["withheld"] = cause
                 self.note_withheld(request)
-                changed.append(request)
-        return changed
+                withheld.append(request)
+        return withheld
 
     def _cause_to_withhold(self, doubt: Doubt, calls: EarlierCalls) -> str | None:
         request = doubt.request.with_arguments().data
