@@ -4,6 +4,7 @@
     PYTHONHASHSEED=0 BANK_DATABASE_URL=postgresql://… uvicorn web_bank:app --workers 2
 
 It also needs TOCSIN_API_URL, TOCSIN_DATABASE_URL and TOCSIN_BROKER_URL; see docs/guides/embedded-worker.md.
+test_web_bank.py tests it without them.
 """
 
 import os

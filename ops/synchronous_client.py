@@ -23,7 +23,7 @@ _NAMES = {
     r"\bhttpx\.AsyncClient": "httpx.Client",
     r"\bAsync(Client|Pool|Run|WorkflowRun|Iterator)\b": r"\1",
     r"__a(enter|exit)__": r"__\1__",
-    r"\ba(close|read|iter_bytes)\(": r"\1(",
+    r"\ba(call|close|read|iter_bytes)\(": r"\1(",
 }
 
 

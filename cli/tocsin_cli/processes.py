@@ -16,7 +16,7 @@ import subprocess
 import sys
 import threading
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -58,9 +58,9 @@ class StopSignal:
 
 @dataclass(frozen=True, slots=True)
 class SourceChange:
-    """Edit of a file that a child may have imported."""
+    """Edit of files that a child may have imported."""
 
-    path: str
+    paths: tuple[str, ...]
 
 
 Event = OutputLine | ProcessExit | StopSignal | SourceChange
@@ -104,6 +104,10 @@ class Child:
     def send(self, data: bytes) -> None:
         """Write to the standard input of the process, and of those that replace it."""
         self._input = data
+        self.write(data)
+
+    def write(self, data: bytes) -> None:
+        """Write to the standard input of the current process."""
         assert self._process.stdin is not None
         with suppress(BrokenPipeError, ValueError):  # the process has exited, which an event reports
             self._process.stdin.write(data)
@@ -268,11 +272,14 @@ def main() -> int:
     return run(sys.argv[1:])
 
 
-def end_with_parent() -> None:
+def end_with_parent(on_line: Callable[[bytes], None] = lambda line: None) -> None:
     """Send SIGTERM to this process when standard input closes, which happens when the parent exits."""
     # os.read instead of sys.stdin, whose lock this blocked thread would still hold at interpreter shutdown.
-    while os.read(0, 4096):
-        pass
+    partial_line = b""
+    while data := os.read(0, 4096):
+        *lines, partial_line = (partial_line + data).split(b"\n")
+        for line in lines:
+            on_line(line)
     os.kill(os.getpid(), signal.SIGTERM)
 
 

@@ -1,4 +1,4 @@
--- Schema of one shard, revision 0074. Generated from a migrated database by `make docs`; for reading only.
+-- Schema of one shard, revision 0075. Generated from a migrated database by `make docs`; for reading only.
 --
 -- `partition_id` is one of the 1,024 partitions of jobs, and `namespace` is the team. A run is identified by
 -- `partition_id`, `job_id` and `scheduled_at`. Names that end in `_us` are microseconds. Tables with PARTITION BY have
@@ -638,6 +638,7 @@ CREATE TABLE releases (
     seen_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     teams text[],  -- of the worker that has registered it last
     parameters jsonb,  -- by function; see `model/parameters.py`
+    activities text[] NOT NULL DEFAULT '{}'::text[],
     PRIMARY KEY (name)
 );
 

@@ -30,6 +30,10 @@ _LONG = (
 STEPS = {
     "long-tests": (*_LONG, "-n", "4", "--no-loadscope-reorder", "--ignore=tests/ops/chaos"),
     "long-chaos": (*_LONG, "tests/ops/chaos"),  # alone, because these tests judge lateness
+    "split-workers": (
+        *("env", "TEST_LAYOUT=split", sys.executable, "-m", "pytest"),
+        *("-m", "not long", "-n", "4", "tests/tasks/workflows"),
+    ),
     "matrix-oldest": (sys.executable, "ops/release/matrix.py", "oldest"),
     "matrix-newest": (sys.executable, "ops/release/matrix.py", "newest"),
 }

@@ -12,7 +12,6 @@ acked when its claim is committed, or returned within `message_hold`, so only a 
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import logging
 import os
@@ -35,6 +34,7 @@ from tocsin.model.status import Tier
 from tocsin.model.tasks.task_kinds import ACTIVITY, TASK_KINDS, WORKFLOW, slot_counts
 from tocsin.telemetry import traces
 from tocsin.workflows.catalog import Catalog
+from tocsin.workflows.host import Host
 from tocsin_tasks import open_files, runners
 from tocsin_tasks.execution.observer import Counters
 from tocsin_tasks.messages.acknowledgements import Acknowledgements
@@ -72,7 +72,7 @@ class TocsinApp(OwnBrokerApp):
     executor: Executor | None = None
     engine: Engine | None = None
     beat: BeatProcess | None = None  # the `celery beat` that contains this worker
-    host_loop: asyncio.AbstractEventLoop | None = None  # of the application that contains this worker
+    host: Host | None = None  # the program that contains this worker
     catalog: Catalog
     exit_code: int | None = None  # set when the worker must stop
     stop_requested: threading.Event
@@ -80,7 +80,7 @@ class TocsinApp(OwnBrokerApp):
     @property
     def is_guest(self) -> bool:
         """Whether the process is a program of the team."""
-        return self.beat is not None or self.host_loop is not None
+        return self.beat is not None or self.host is not None
 
     def stop(self, exit_code: int = 0) -> None:
         """Make the consumer stop after its current poll; any thread."""
@@ -134,14 +134,12 @@ class TocsinApp(OwnBrokerApp):
             acks=self.acks,
             counters=self.counters,
             queues=queues,
-            slot_groups=partial(
-                runners.slot_groups, engine=self.engine, beat=self.beat, host_loop=self.host_loop
-            ),
+            slot_groups=partial(runners.slot_groups, engine=self.engine, beat=self.beat, host=self.host),
             catalog=self.catalog,
             request_stop=self.stop,
         )
         self.executor.start()
-        if self.host_loop is None:
+        if self.host is None:
             _tune_garbage_collection()
 
     def open_engine(self) -> None:

@@ -5,7 +5,6 @@ Modules that only some workers need are imported in the functions. `model/tasks/
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from tocsin.config.settings import Settings
@@ -21,6 +20,7 @@ from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.notices.runner import NoticeRunner
 
 if TYPE_CHECKING:
+    from tocsin.workflows.host import Host
     from tocsin_tasks.containers.engine import Engine
 
 CANVAS_MODULE = "tocsin.workflows.canvas"  # has the workflow that every worker for workflows executes
@@ -60,12 +60,12 @@ def slot_groups(
     worker: WorkerContext,
     engine: Engine | None,
     beat: BeatProcess | None,
-    host_loop: asyncio.AbstractEventLoop | None,
+    host: Host | None,
 ) -> dict[str, SlotGroup]:
     """Return the groups by kind with separate slots; all other kinds share the group of the empty kind.
 
     A job can be edited to another kind while its run is queued, so the groups of jobs get all runners.
-    `beat`: see CeleryRunner. `host_loop`: see ActivityRunner.
+    `beat`: see CeleryRunner. `host`: see ActivityRunner.
     """
     settings = worker.settings
     limits = dict.fromkeys(("http", "celery", "notice"), settings.slots_per_target)
@@ -107,7 +107,7 @@ def slot_groups(
         from tocsin_tasks.workflows.activities import ActivityRunner
         from tocsin_tasks.workflows.runner import WorkflowRunner
 
-        runners[ACTIVITY] = activities = ActivityRunner(settings, worker.catalog, host_loop)
+        runners[ACTIVITY] = activities = ActivityRunner(settings, worker.catalog, host)
         admission = ActivityAdmission(
             settings.activity_slots,
             settings.workflow_slots,

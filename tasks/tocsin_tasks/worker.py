@@ -7,23 +7,29 @@ on the application's event loop, which only runs the functions of async activiti
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
+from contextvars import Context
 from difflib import get_close_matches
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self
 
 from prometheus_client import REGISTRY
+from pydantic import SecretStr
 
+from tocsin.config import variables
 from tocsin.config.settings import Settings, load
 from tocsin.errors import InvalidError, WorkerError
 from tocsin.model.status import Tier
 from tocsin.telemetry import logs
 from tocsin.telemetry.metrics import announce
 from tocsin.workflows.catalog import Catalog
+from tocsin.workflows.host import Host
 from tocsin_tasks.app import TocsinApp, make_app
 from tocsin_tasks.collector import WorkerMetrics
 from tocsin_tasks.controller import create_controller
@@ -42,7 +48,10 @@ class Worker:
     - `activities`: functions with `@activity`, and objects whose methods have it. Without both lists, the worker
       executes what `tocsin worker` would.
     - `tiers`: tiers whose runs it executes; by default all.
-    - `settings`: `pools="shop"` replaces the variable `TOCSIN_POOLS`, and likewise for other settings.
+    - `settings`: `pools="shop"` replaces the variable `TOCSIN_POOLS`, and likewise for other settings. A setting with
+      several values also takes a list.
+
+    Inside a `tocsin.testing.Environment`, it connects to no server, and gives its activities to that environment.
 
     Raises TypeError or ValueError for an invalid argument.
     """
@@ -59,13 +68,17 @@ class Worker:
             similar = get_close_matches(name, Settings.model_fields, n=1)
             fix = f"Did you mean {similar[0]}?" if similar else "`tocsin help settings` lists the settings."
             raise TypeError(f"Unknown setting {name!r}. {fix}")
-        self._catalog, self._settings = Catalog(workflows, activities), settings
+        self._catalog = Catalog(workflows, activities)
+        self._settings = {name: _joined(name, value) for name, value in settings.items()}
         self._tiers = tuple(map(Tier, tiers)) or tuple(Tier)
         self._app: TocsinApp | None = None
         self._controller: Any = None
         self._is_stopped = False
         self._ready: Future[None] = Future()
         self._ended: asyncio.Future[None] | None = None
+        self._host: Host | None = None
+        self._stop_requested = threading.Event()
+        self._is_simulated = False
 
     async def __aenter__(self) -> Self:
         """Start, and return when the worker takes runs. Raises WorkerError."""
@@ -73,8 +86,9 @@ class Worker:
             raise WorkerError("this worker has been started before: create a new one")
         ended: Future[None] = Future()
         self._ended, ready = asyncio.wrap_future(ended), asyncio.wrap_future(self._ready)
-        loop = asyncio.get_running_loop()
-        threading.Thread(target=self._work, args=(loop, ended), name="tocsin-worker", daemon=True).start()
+        self._host = Host()
+        work = partial(self._work, self._host, ended)
+        threading.Thread(target=Context().run, args=(work,), name="tocsin-worker", daemon=True).start()
         try:
             await asyncio.wait(
                 [ready, self._ended], timeout=START_SECONDS, return_when=asyncio.FIRST_COMPLETED
@@ -89,14 +103,23 @@ class Worker:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Drain; a cancellation aborts the remaining runs. Raises WorkerError if the worker has failed."""
+        """Drain, and wait for the cleanup of activities. Raises WorkerError if the worker has failed.
+
+        A cancellation aborts the remaining runs, and a second one also ends the wait.
+        """
         assert self._ended is not None
+        assert self._host is not None
         self.stop()
         try:
-            await asyncio.shield(self._ended)
+            await asyncio.wait([self._ended])
         except asyncio.CancelledError:
             self.stop(drain=False)
+            await asyncio.wait([self._ended])
             raise
+        finally:
+            if self._ended.done():
+                await self._host.wait_for_calls()
+        self._ended.result()
 
     async def run(self) -> None:
         """Work until `stop` is called or this call is cancelled, and then drain. Raises WorkerError."""
@@ -107,6 +130,7 @@ class Worker:
     def stop(self, *, drain: bool = True) -> None:
         """Ask the worker to end, from any thread. Without `drain`, it interrupts its running activities."""
         self._is_stopped = True
+        self._stop_requested.set()
         if (app := self._app) is not None:
             app.stop()
             if not drain:
@@ -114,20 +138,32 @@ class Worker:
 
     def problems(self) -> list[str]:
         """Return why the worker cannot take runs now, for a health check; empty if it can."""
+        if self._is_simulated and not self._is_stopped:
+            return []
         if self._app is None:
             return ["the worker has ended" if self._is_stopped else "the worker has not started yet"]
         return readiness_problems(self._controller, self._app)
 
-    def _work(self, loop: asyncio.AbstractEventLoop, ended: Future[None]) -> None:
-        """Run the worker of an application; `loop` is that of its async activities."""
+    def _work(self, host: Host, ended: Future[None]) -> None:
+        """Run the worker of a program; in a test environment, give its activities to that environment."""
         try:
-            from tocsin_tasks import start_checks  # only this kind of worker needs its dependencies
+            from tocsin.client import substitute  # only this kind of worker needs these dependencies
+            from tocsin_tasks import start_checks
 
-            app = make_app(load(**self._settings), self._tiers, catalog=self._catalog)
-            app.host_loop = loop
-            start_checks.check(app)
-            if self._serve(app):
-                raise WorkerError("the worker has failed; its log has the cause")
+            variables.overrides.set(_as_variables(self._settings))
+            settings = load(**self._settings)
+            if substitute.current is not None:
+                with substitute.current.worker(self._catalog, host):
+                    self._is_simulated = True
+                    self._ready.set_result(None)
+                    self._stop_requested.wait()
+            else:
+                self._catalog.apply_to_context()
+                app = make_app(settings, self._tiers, catalog=self._catalog)
+                app.host = host
+                start_checks.check(app)
+                if self._serve(app):
+                    raise WorkerError("the worker has failed; its log has the cause")
         except InvalidError as error:
             ended.set_exception(WorkerError(str(error)))
         except BaseException as error:
@@ -163,6 +199,24 @@ class Worker:
     def _report_ready(self, app: TocsinApp) -> None:
         log_ready(app)
         self._ready.set_result(None)
+
+
+def _joined(name: str, value: Any) -> Any:
+    """Return a list as the text that the variable of this setting would have."""
+    if not isinstance(value, list | tuple | set | frozenset):
+        return value
+    return (";" if name.endswith("broker_url") else ",").join(map(str, value))
+
+
+def _as_variables(settings: Mapping[str, Any]) -> dict[str, str]:
+    """Return the variables that have the same effect as these arguments."""
+    return {f"TOCSIN_{name.upper()}": _as_text(value) for name, value in settings.items()}
+
+
+def _as_text(value: Any) -> str:
+    if isinstance(value, SecretStr):
+        return value.get_secret_value()
+    return json.dumps(value, default=str) if isinstance(value, dict | bool) else str(value)
 
 
 def readiness_problems(worker: Any, app: TocsinApp) -> list[str]:

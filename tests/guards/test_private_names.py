@@ -51,7 +51,6 @@ REPLACED = {
         "__enter__",
         "run_sync_in_worker_thread",
     ),
-    "asyncio.tasks": ("all_tasks", "as_completed", "gather", "wait_for"),
     "logging.__init__": ("basicConfig",),
     "amqp.channel": ("basic_publish",),
     "celery.app.amqp": ("send_task_message", "Consumer"),

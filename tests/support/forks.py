@@ -37,6 +37,7 @@ MODULES = (
     "tocsin_tasks",
     "beatshard",
     "celery",
+    "tests.support.embedded_program",
     "tests.support.receiver_server",
     "tests.support.zk_member",
 )

@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.databases import Databases
 from tests.support.leases import LONG_LEASES, LONG_REGISTRATIONS, Leases
+from tests.support.paths import ROOT
 from tests.support.patience import PATIENCE
 from tests.support.processes import Process
 from tests.support.rabbitmq import BrokerFactory
@@ -133,6 +134,14 @@ class Platform:
         """Start a worker and wait until it consumes."""
         process = self.process("worker", **env)
         process.wait_for_line(r"worker[_ ]ready")
+        return process
+
+    def embedded_workers(self, layout: str, **env: str) -> Process:
+        """Start a program with workers of its own, and wait until they consume; see `embedded_program`."""
+        command = [sys.executable, "-m", "tests.support.embedded_program", layout]
+        process = self.start(command, name="worker", cwd=ROOT, **env)
+        self._stack.callback(process.kill)
+        process.wait_for_line(r"worker[_ ]ready", skip=layout == "split")
         return process
 
     def create(self, name: str, url: str, **document: Any) -> str:

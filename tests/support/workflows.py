@@ -1,8 +1,14 @@
-"""Fixtures `shop` and `incidents`: platforms whose workers have the workflows of those modules."""
+"""Fixtures `shop` and `incidents`: platforms whose workers have the workflows of those modules.
+
+Their workers have one of the LAYOUTS. The first two take turns from test to test, and TEST_LAYOUT chooses any for all
+tests. The marker `layouts` limits a test to some of them.
+"""
 
 from __future__ import annotations
 
 import json
+import os
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,12 +22,24 @@ from tests.support.receiver import Receiver
 from tocsin.store.shards import connect, parse_shards
 from workflows.effects import Ledger
 
+# `tocsin worker`, one `tocsin.Worker`, and one `tocsin.Worker` each for workflows and activities.
+LAYOUTS = ("command", "embedded", "split")
+
+
+@pytest.fixture
+def layout(request: pytest.FixtureRequest) -> str:
+    marker = request.node.get_closest_marker("layouts")
+    allowed = marker.args if marker else LAYOUTS
+    if (chosen := os.environ.get("TEST_LAYOUT", "")) in allowed:
+        return chosen
+    return str(allowed[zlib.crc32(request.node.name.encode()) % len(allowed[:2])])
+
 
 class Shop:
     """Platform with workers for the workflows of `shop`."""
 
-    def __init__(self, platform: Platform, receiver: Receiver) -> None:
-        self.platform, self.receiver = platform, receiver
+    def __init__(self, platform: Platform, receiver: Receiver, layout: str = "command") -> None:
+        self.platform, self.receiver, self.layout = platform, receiver, layout
         self.started: list[str] = []
         self.env = {
             "TOCSIN_WORKFLOWS": "workflows.shop",
@@ -30,7 +48,9 @@ class Shop:
         }
 
     def worker(self, **env: str) -> Any:
-        return self.platform.worker(**self.env | env)
+        if self.layout == "command":
+            return self.platform.worker(**self.env | env)
+        return self.platform.embedded_workers(self.layout, **self.env | env)
 
     def start(self, name: str, *args: Any, **kwargs: Any) -> str:
         """Start a workflow of `shop`; return its run ID."""
@@ -44,8 +64,8 @@ class Shop:
 
 
 @pytest.fixture
-def shop(shared_platform: Platform, receiver: Receiver) -> Shop:
-    return Shop(shared_platform, receiver)
+def shop(shared_platform: Platform, receiver: Receiver, layout: str) -> Shop:
+    return Shop(shared_platform, receiver, layout)
 
 
 class Incidents:
@@ -108,10 +128,10 @@ def incidents(shop: Shop, tmp_path: Path) -> Incidents:
 
 @pytest.fixture
 def sharded_incidents(
-    two_shard_platform: Platform, receiver: Receiver, tmp_path: Path
+    two_shard_platform: Platform, receiver: Receiver, tmp_path: Path, layout: str
 ) -> Iterator[Incidents]:
     """Provide the same on two shards. The rows of the second one stay after the test."""
-    incidents = Incidents(Shop(two_shard_platform, receiver), tmp_path)
+    incidents = Incidents(Shop(two_shard_platform, receiver, layout), tmp_path)
     with (
         connect(parse_shards(two_shard_platform.database_url).shards[1].url) as second,
         two_shard_platform.one_test(),

@@ -1,5 +1,6 @@
 """`tocsin.Worker` in the program of an application, and the example with FastAPI."""
 
+import shutil
 import signal
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import pytest
 from tests.support.paths import APPS, ROOT
 from tests.support.patience import PATIENCE, eventually
 from tests.support.ports import reserve_port
+from tests.support.processes import Process
 from tocsin import Worker
 from tocsin.config.shard_map import libpq_url
 
@@ -28,6 +30,11 @@ def program(platform, *arguments, **env):
     "scenario",
     [
         "host_is_left_alone",
+        "state_of_the_program_applies",
+        pytest.param("block_is_left_after_the_cleanup_of_activities", marks=pytest.mark.slow),
+        pytest.param("nothing_runs_after_the_report_of_a_timeout", marks=pytest.mark.slow),
+        pytest.param("call_on_an_unlisted_object_fails", marks=pytest.mark.slow),
+        pytest.param("names_that_were_imported_from_asyncio_keep_the_order", marks=pytest.mark.slow),
         pytest.param("workers_have_their_own_objects_and_stop_alone", marks=pytest.mark.slow),
         pytest.param("cancelled_run_interrupts_activities_after_the_drain", marks=pytest.mark.slow),
         pytest.param("failure_is_raised_and_ends_no_process", marks=pytest.mark.slow),
@@ -130,3 +137,17 @@ def test_example_ends_its_transfers_after_a_stop_during_an_activity(shared_platf
     databases.drop(name)
     assert dict(balances) == {"ada": -750, "grace": 750}
     assert platform.database.execute("SELECT FROM attempts").rowcount == (3 if is_killed else 0)
+
+
+@pytest.mark.slow
+def test_example_passes_its_own_test_without_a_server_of_tocsin(databases, tmp_path):
+    name = databases.create()
+    for file in ("web_bank.py", "test_web_bank.py"):
+        shutil.copy(ROOT / "examples" / file, tmp_path)
+    variables = {
+        "BANK_DATABASE_URL": libpq_url(databases.server.url_of(name)),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+    with Process([sys.executable, "-m", "pytest"], env=variables, cwd=tmp_path) as process:
+        assert (process.wait(), "1 passed" in process.text()) == (0, True), process.text()
+    databases.drop(name)

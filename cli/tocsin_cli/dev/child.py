@@ -1,8 +1,9 @@
 """Child process of the dev server: `python -m tocsin_cli.dev.child api|beat|worker|commands|celery`.
 
 Protocol: the child imports its modules while the databases start. It then reads the `TOCSIN_*` settings as a line of
-JSON from standard input, and starts the service. Standard input closes when the dev server exits, even after a
-SIGKILL. The child then sends itself a SIGTERM, and after ORPHAN_SECONDS a SIGKILL to its process group.
+JSON from standard input, and starts the service. Each further line lists edited files; see `reloading`. Standard
+input closes when the dev server exits, even after a SIGKILL. The child then sends itself a SIGTERM, and after
+ORPHAN_SECONDS a SIGKILL to its process group.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import time
 from collections.abc import Callable
 
 from tocsin.telemetry import logs
+from tocsin_cli.dev.reloading import report_imported
 from tocsin_cli.processes import end_with_parent
 
 ORPHAN_SECONDS = 2.0
@@ -44,7 +46,7 @@ def main() -> int:
 
 
 def _end_with_parent() -> None:
-    end_with_parent()
+    end_with_parent(report_imported)
     time.sleep(ORPHAN_SECONDS)
     os.killpg(0, signal.SIGKILL)
 

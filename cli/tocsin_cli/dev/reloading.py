@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+import json
 import os
 import sys
 import threading
@@ -12,6 +14,19 @@ from importlib.util import cache_from_source, find_spec
 from pathlib import Path
 
 from tocsin_cli.processes import Events, OutputLine, SourceChange
+
+IMPORTED = "source_imported "  # prefix of the worker's line that names an edited file
+
+
+def report_imported(line: bytes) -> None:
+    """Print the first of the edited files in this line of JSON that is a module of this process."""
+    edited = {os.path.realpath(path): path for path in json.loads(line)}
+    for module in list(sys.modules.values()):
+        # Static, because reading an attribute would load a lazy module.
+        file = inspect.getattr_static(module, "__file__", None)
+        if isinstance(file, str) and (path := edited.get(os.path.realpath(file))):
+            os.write(1, os.fsencode(f"{IMPORTED}{path}\n"))
+            return
 
 
 def source_roots(modules: Iterable[str]) -> set[Path]:
@@ -51,7 +66,7 @@ def watching(roots: set[Path], events: Events) -> Iterator[None]:
                     with suppress(OSError):
                         os.remove(cache_from_source(path))
                 if paths:
-                    events.put(SourceChange(paths[0]))
+                    events.put(SourceChange(tuple(paths)))
         except (OSError, RuntimeError) as error:
             events.put(
                 OutputLine("dev", f"WARNING edits are not reloaded: {error}; set WATCHFILES_FORCE_POLLING=1")

@@ -5,8 +5,8 @@ by the sample jobs and a canary run. The banner is printed when `/readyz` succee
 and the canary has succeeded. If any component exits before that, the dev server stops.
 
 Operation: a crashed child is reported with its last lines and restarted after an increasing pause. The dev server
-stops if a child crashes too often (`processes.Restarts`) or a database exits. After an edit of workflow code the
-worker drains and is replaced. If the new one cannot start, the dev server waits for the next edit.
+stops if a child crashes too often (`processes.Restarts`) or a database exits. After an edit of a module that the
+worker has imported, it drains and is replaced. If the new one cannot start, the dev server waits for the next edit.
 
 Shutdown (SIGINT or SIGTERM): the node and the worker stop first, with DRAIN_SECONDS for current runs, then the API,
 the databases and the target. A second signal kills the children immediately; the databases then stop by themselves,
@@ -22,7 +22,7 @@ import os
 import re
 import shlex
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from importlib.metadata import version
@@ -104,7 +104,7 @@ class DevServer:
         self._files = ExitStack()
         self._signals = 0
         self._has_started = False
-        self._early_edit = ""  # file that was edited during the start
+        self._early_edits: list[str] = []  # files that were edited during the start
         self._reload: Literal["draining", "starting", "failed"] | None = None
 
     def run(self) -> int:
@@ -222,17 +222,19 @@ class DevServer:
                         self._ready.add(name)
                 case StopSignal():
                     raise StopRequestedError
-                case SourceChange(path):
-                    self._early_edit = path
+                case SourceChange(paths):
+                    self._early_edits += paths
                 case ProcessExit(name, code):
                     child = self._children.get(name)
                     raise _failure(f"{name} exited during the start (exit code {code})", _tail(child))
 
     def _serve(self) -> None:
-        if self._early_edit:
-            self._handle_edit(self._early_edit)
+        if self._early_edits:
+            self._handle_edit(self._early_edits)
         while True:
             match self._supervisor.next_event():
+                case OutputLine("worker", line) if reloading.IMPORTED in line:
+                    self._reload_worker(line.partition(reloading.IMPORTED)[2])
                 case OutputLine(name, line):
                     self._console.forward(name, line)
                     if (name, self._reload) == ("worker", "starting") and _READY_LINE.search(line):
@@ -240,8 +242,8 @@ class DevServer:
                         self._console.info("the worker runs the new code")
                 case StopSignal():
                     return
-                case SourceChange(path):
-                    self._handle_edit(path)
+                case SourceChange(paths):
+                    self._handle_edit(paths)
                 case ProcessExit("worker") if self._reload == "draining":
                     self._start_worker()
                 case ProcessExit("worker") if self._reload == "starting":
@@ -252,7 +254,14 @@ class DevServer:
                 case ProcessExit(name, code):
                     self._handle_exit(name, code)
 
-    def _handle_edit(self, path: str) -> None:
+    def _handle_edit(self, paths: Sequence[str]) -> None:
+        """Ask the worker whether it has imported one of the files. During a reload, any file may be needed."""
+        if self._reload is None:
+            self._children["worker"].write(json.dumps(paths).encode() + b"\n")
+        else:
+            self._reload_worker(paths[0])
+
+    def _reload_worker(self, path: str) -> None:
         if self._reload == "draining":
             return
         self._console.info(f"{os.path.relpath(path)} has changed; reloading the worker")

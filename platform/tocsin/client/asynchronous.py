@@ -120,7 +120,9 @@ class AsyncClient:
         while True:
             try:
                 if substitute.current:
-                    response = substitute.current.respond(method, path, body, query or {})
+                    response = await substitute.acall(
+                        substitute.current.respond, method, path, body, query or {}
+                    )
                 else:
                     response = await self._pool().request(
                         method,
@@ -555,7 +557,7 @@ class AsyncClient:
 
     async def _wait(self, run_id: str, timeout: float | None, end: float | None) -> AsyncRun:
         if substitute.current:
-            substitute.current.wait(run_id, timeout)
+            await substitute.acall(substitute.current.wait, run_id, timeout)
             end = monotonic()
         while True:
             wait_seconds = wire.poll_seconds(end)
@@ -590,7 +592,8 @@ class AsyncClient:
     ) -> AsyncIterator[dict[str, Any]]:
         """Yield the events of one kind until the stream has ended; reconnect after the ID of the last one."""
         if substitute.current:
-            for event in substitute.current.follow(path, wire.without_empty(params), timeout):
+            events = substitute.current.follow(path, wire.without_empty(params), timeout)
+            while event := await substitute.acall(next, events, None):
                 yield event
             return
         timer = wire.StreamTimer(self._patience if patience is None else patience, timeout)
@@ -832,7 +835,7 @@ class AsyncClient:
         """Return the result of a query or an update; `answer` is the state that was received with the request."""
         path = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}"
         if substitute.current:
-            substitute.current.wait(run_id, timeout, answer_id)
+            await substitute.acall(substitute.current.wait, run_id, timeout, answer_id)
             end = monotonic()
         while not (answer and answer["come"]):
             seconds = wire.poll_seconds(end)

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 if TYPE_CHECKING:
     import httpx
 
     from tocsin.transactions import Database
+    from tocsin.workflows.catalog import Catalog
+    from tocsin.workflows.host import Host
+
+R = TypeVar("R")
 
 
 class Substitute(Protocol):
@@ -26,9 +32,26 @@ class Substitute(Protocol):
     def watch_outbox(self, database: Database, body: Mapping[str, Any], send: Callable[[], None]) -> None:
         """Take the place of the worker that sends a start after its transaction."""
 
+    def worker(self, catalog: Catalog, host: Host) -> AbstractContextManager[None]:
+        """Take the place of a `tocsin.Worker` inside the block."""
+
+    async def call_async(self, function: Callable[[], R]) -> R:
+        """Call one of the other methods for async code."""
+
 
 # Not a context variable, because a framework may run the application in a thread of its own.
 current: Substitute | None = None
+
+
+def call(function: Callable[..., R], *args: Any) -> R:
+    """Call the substitute for a `Client`."""
+    return function(*args)
+
+
+async def acall(function: Callable[..., R], *args: Any) -> R:
+    """Call the substitute for an `AsyncClient`."""
+    assert current is not None
+    return await current.call_async(partial(function, *args))
 
 
 def unsupported(feature: str) -> NotImplementedError:

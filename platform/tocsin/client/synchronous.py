@@ -120,7 +120,7 @@ class Client:
         while True:
             try:
                 if substitute.current:
-                    response = substitute.current.respond(method, path, body, query or {})
+                    response = substitute.call(substitute.current.respond, method, path, body, query or {})
                 else:
                     response = self._pool().request(
                         method,
@@ -546,7 +546,7 @@ class Client:
 
     def _wait(self, run_id: str, timeout: float | None, end: float | None) -> Run:
         if substitute.current:
-            substitute.current.wait(run_id, timeout)
+            substitute.call(substitute.current.wait, run_id, timeout)
             end = monotonic()
         while True:
             wait_seconds = wire.poll_seconds(end)
@@ -581,7 +581,8 @@ class Client:
     ) -> Iterator[dict[str, Any]]:
         """Yield the events of one kind until the stream has ended; reconnect after the ID of the last one."""
         if substitute.current:
-            for event in substitute.current.follow(path, wire.without_empty(params), timeout):
+            events = substitute.current.follow(path, wire.without_empty(params), timeout)
+            while event := substitute.call(next, events, None):
                 yield event
             return
         timer = wire.StreamTimer(self._patience if patience is None else patience, timeout)
@@ -815,7 +816,7 @@ class Client:
         """Return the result of a query or an update; `answer` is the state that was received with the request."""
         path = f"/workflows/{run_id}/answers/{quote(answer_id, safe='')}"
         if substitute.current:
-            substitute.current.wait(run_id, timeout, answer_id)
+            substitute.call(substitute.current.wait, run_id, timeout, answer_id)
             end = monotonic()
         while not (answer and answer["come"]):
             seconds = wire.poll_seconds(end)

@@ -6,15 +6,28 @@ A file's content is not copied into the environment, where child processes would
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
+from contextvars import ContextVar
 from pathlib import Path
+from types import MappingProxyType
 
 from tocsin.errors import InvalidError, Problem
 
 MAX_FILE_CHARACTERS = 1_048_576
+# Arguments of the `tocsin.Worker` whose code runs, by the names of the variables that they replace.
+overrides: ContextVar[Mapping[str, str]] = ContextVar("tocsin_variables", default=MappingProxyType({}))
+
+
+def environment() -> dict[str, str]:
+    """Return the environment for a process that executes the team's code."""
+    replaced = {f"{name}_FILE" for name in overrides.get()}
+    return {name: value for name, value in os.environ.items() if name not in replaced} | {**overrides.get()}
 
 
 def read_variable(name: str) -> str | None:
     """Return the value of a variable or of its file; None if neither is set. Raises InvalidError."""
+    if name in overrides.get():
+        return overrides.get()[name]
     content = read_variable_file(name)
     return os.environ.get(name) if content is None else content
 

@@ -42,6 +42,7 @@ class Release:
     created_at: datetime
     activated_at: datetime | None
     workers: int  # in service
+    activities: frozenset[str] = frozenset()  # empty if 0.6.0 registered it
     sources: frozenset[str] = frozenset()  # see `workflows/team_code/sources`
     teams: ServedTeams = field(default_factory=ServedTeams)
     parameters: Mapping[str, Parameters] = field(default_factory=dict)  # empty if 0.4.0 registered it

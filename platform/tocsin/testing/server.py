@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from itertools import count
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import unquote
 
 import httpx
@@ -30,14 +30,16 @@ from tocsin.workflows.definitions import workflows
 from tocsin.workflows.errors import describe
 from tocsin.workflows.history.event_data import EventData, from_json
 from tocsin.workflows.history.events import Event, Kind
+from tocsin.workflows.host import Host
 from tocsin.workflows.requests import update_ids
 from tocsin.workflows.requests.start_advice import other_function
 from tocsin.workflows.requests.start_request import MessageBody, StartBody, UpdateBody, job_of
-from tocsin.workflows.simulator import django_thread
+from tocsin.workflows.simulator import django_thread, program_loop
 from tocsin.workflows.simulator.simulated_run import SimulatedRun
 from tocsin.workflows.simulator.simulation import Simulation, cancellation
 from tocsin.workflows.team_code.checks import UnsafeWorkflowError, check
 
+R = TypeVar("R")
 _STATUSES = {JsonError: 400, NotFoundError: 404, ConflictError: 409}
 
 
@@ -53,6 +55,19 @@ class Server:
         """Terminate all workflows."""
         self._outbox.clear()
         self.simulation.close()
+
+    @contextmanager
+    def worker(self, catalog: Catalog, host: Host) -> Iterator[None]:
+        """Execute the activities of a `tocsin.Worker` with its objects, on its loop."""
+        self.simulation.workers.append((catalog, host))
+        try:
+            yield
+        finally:
+            self.simulation.workers.remove((catalog, host))
+
+    async def call_async(self, function: Callable[[], R]) -> R:
+        """Call a function of this server for async code, whose loop runs the async activities meanwhile."""
+        return await program_loop.in_thread(function)
 
     # Requests
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Coroutine, Mapping, MutableMapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
+from functools import partial
 from random import Random
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
@@ -121,6 +122,13 @@ def _checked_name(name: object) -> str:
     if not (isinstance(name, str) and 0 < len(name) <= 255 and name.isprintable()):
         raise ValueError(f'{name!r:.80} is not a valid name: pass a text such as "shop.orders.charge"')
     return name
+
+
+def _message_name(function: Callable[..., Any], name: str) -> str:
+    if not callable(function):
+        raise TypeError(f"{function!r:.80} is not a function: pass the name of a message as name=…")
+    # `str.__str__` returns the value of an enum member.
+    return str.__str__(_checked_name(name)) if name else function.__name__
 
 
 def _item(value: Any) -> tuple[Any, int]:
@@ -314,31 +322,49 @@ class WorkflowApi(DefiningDecorator):
         """
         current("workflow.continue_as_new").continue_as_new(args, kwargs)
 
-    def signal(self, function: F) -> F:
-        """Define the function for signals of its name, inside a workflow: `@workflow.signal`.
+    @overload
+    def signal(self, function: F, *, name: str = "") -> F: ...
+    @overload
+    def signal(self, *, name: str) -> Callable[[F], F]: ...
+    def signal(self, function: Any = None, *, name: str = "") -> Any:
+        """Define the function for signals, inside a workflow: `@workflow.signal`, or `@workflow.signal(name="paid")`.
 
-        The function also receives the signals that arrived before its definition.
+        The default name is the function's. It also receives the signals that arrived before its definition.
         """
-        current("workflow.signal").mailbox.define_signal(function.__name__, function)
+        if function is None:
+            return partial(self.signal, name=name)
+        current("workflow.signal").mailbox.define_signal(_message_name(function, name), function)
         return function
 
-    def query(self, function: F) -> F:
-        """Define the function for queries of its name, inside a workflow: `@workflow.query`.
+    @overload
+    def query(self, function: F, *, name: str = "") -> F: ...
+    @overload
+    def query(self, *, name: str) -> Callable[[F], F]: ...
+    def query(self, function: Any = None, *, name: str = "") -> Any:
+        """Define the function for queries, inside a workflow: `@workflow.query`, or `@workflow.query(name="total")`.
 
-        The function must not change the workflow.
+        The default name is the function's. The function must not change the workflow.
         """
-        current_workflow = current("workflow.query")
-        current_workflow.mailbox.define_query(function.__name__, messages.plain(function, "a query"))
+        if function is None:
+            return partial(self.query, name=name)
+        mailbox = current("workflow.query").mailbox
+        mailbox.define_query(_message_name(function, name), messages.plain(function, "a query"))
         return function
 
-    def update(self, function: Callable[P, R]) -> messages.Update[P, R]:
-        """Define the function for updates of its name, inside a workflow: `@workflow.update`.
+    @overload
+    def update(self, function: Callable[P, R], *, name: str = "") -> messages.Update[P, R]: ...
+    @overload
+    def update(self, *, name: str) -> Callable[[Callable[P, R]], messages.Update[P, R]]: ...
+    def update(self, function: Any = None, *, name: str = "") -> Any:
+        """Define the function for updates, inside a workflow: `@workflow.update`, or `@workflow.update(name="add")`.
 
-        The caller receives its result. `@that_function.validator` defines a function that runs first and refuses an
-        update by raising.
+        The default name is the function's. The caller receives its result. `@that_function.validator` defines a
+        function that runs first and refuses an update by raising.
         """
-        update = messages.Update(function)
-        current("workflow.update").mailbox.define_update(function.__name__, update)
+        if function is None:
+            return partial(self.update, name=name)
+        update: messages.Update = messages.Update(function)
+        current("workflow.update").mailbox.define_update(_message_name(function, name), update)
         return update
 
 

@@ -13,7 +13,7 @@ import asyncio
 import decimal
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from importlib.machinery import ModuleSpec
@@ -114,6 +114,8 @@ class Activity(Generic[P, R]):
     options: ActivityOptions = field(default_factory=ActivityOptions)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
     module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it
+    declared_name: str = ""  # of an inherited method: its name in the class that defines it
+    is_taken_from_object: bool = False
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Request its execution. Raises OutsideError outside of a workflow, TypeError for invalid arguments."""
@@ -122,10 +124,12 @@ class Activity(Generic[P, R]):
             f"activity {self.name}",
             "call it in a function with @workflow, or call its `.function(…)` to run it as a plain function",
         )
+        if self.declared_name and not chapter_rules.get().distinguishes_objects:
+            return replace(self, name=self.declared_name, declared_name="")(*args, **kwargs)
         if not self.options.record_args:
             current_workflow.may_decide()
             return when_awaited(lambda: current_workflow.unrecorded_activity(self, args, kwargs))
-        payload = checked(data.encode_call, self.function, args, kwargs)
+        payload = checked(encode_activity_call, self, args, kwargs)
         current_workflow.may_decide()
         return when_awaited(lambda: current_workflow.activity(self, payload.fields, payload))
 
@@ -137,9 +141,13 @@ class Activity(Generic[P, R]):
     def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Activity[..., R]:
         """Return a method with its object. On its class, a method takes no argument for `self` either."""
-        if instance is None or not self.needs_object:
+        if not self.needs_object:
             return self
-        return replace(self, function=MethodType(cast(MethodType, self.function).__func__, instance))
+        method = _of_class(self, owner or type(instance))
+        if instance is None:
+            return method
+        function = MethodType(cast(MethodType, self.function).__func__, instance)
+        return replace(method, function=function, is_taken_from_object=True)
 
     @property
     def needs_object(self) -> bool:
@@ -265,6 +273,37 @@ workflows: dict[str, Workflow[..., Any]] = _registry.workflows
 async def elsewhere(*args: Any, **kwargs: Any) -> Any:
     """Take the place of the function of an activity or a workflow that is called by its name."""
     raise TypeError("a workflow that is called by its name has no code here: start it with .child(…)")
+
+
+def _of_class(method: Activity[..., R], cls: type) -> Activity[..., R]:
+    """Return a method as an activity of this class, which has a name of its own if the class inherits it."""
+    attribute = method.function.__name__
+    if attribute in vars(cls) or inspect.getattr_static(cls, attribute, None) is not method:
+        return method
+    has_default_name = method.name == _name(method.function)
+    name = (
+        f"{cls.__module__}.{cls.__qualname__}.{attribute}"
+        if has_default_name
+        else f"{cls.__name__}.{method.name}"
+    )
+    inherited = activities.get(name)
+    if inherited is None or inherited.function is not method.function:
+        inherited = activities[name] = replace(method, name=name, declared_name=method.name)
+    return inherited
+
+
+def encode_activity_call(
+    activity: Activity[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> Payload:
+    """Encode the arguments of a call. Raises PermanentError if this worker would use another object than the call."""
+    if activity.is_taken_from_object and chapter_rules.get().distinguishes_objects:
+        called = cast(MethodType, activity.function)
+        if _registry.listed_objects.get().get(activity.name, called.__self__) is not called.__self__:
+            _refuse(
+                f"the workflow calls {activity.name} on another object than the one in activities=[…]: call it as "
+                f"{type(called.__self__).__name__}.{called.__name__}(…), and give each object a subclass of its own"
+            )
+    return data.encode_call(activity.function, args, kwargs)
 
 
 def when_awaited(make_request: Callable[[], Awaitable[Any]]) -> Coroutine[Any, Any, Any]:

@@ -9,8 +9,9 @@ A sender names a message by a text, or by a method of a protocol that declares i
 
 from __future__ import annotations
 
+import dis
 import inspect
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from types import CodeType, FunctionType, MethodType, ModuleType
@@ -100,7 +101,8 @@ def delivery_by_name(history: Iterable[Event]) -> tuple[set[str], set[str]]:
 def names_in(workflow: Function) -> frozenset[str]:
     """Return the names that a workflow may give to functions of messages.
 
-    These are the names of functions and attributes in its code, and in the code of its package that it refers to.
+    These are the names of functions and attributes, and the values of `name=`, in its code and in the code of its
+    package that it refers to.
     """
     package = _package(workflow)
     names: set[str] = set()
@@ -112,7 +114,7 @@ def names_in(workflow: Function) -> frozenset[str]:
             continue
         visited.add(id(value))
         if isinstance(value, CodeType):
-            names.update(value.co_names, [value.co_name])
+            names.update(value.co_names, [value.co_name], _given_names(value, scope))
             values += [(constant, scope) for constant in (*value.co_consts, *map(scope.get, value.co_names))]
         elif isinstance(value, Workflow):
             values.append((value.function, {}))
@@ -121,6 +123,29 @@ def names_in(workflow: Function) -> frozenset[str]:
         elif isinstance(value, type | ModuleType) and _package(value) == package:
             values += [(constant, {}) for constant in (*vars(value).values(), *getattr(value, "__mro__", ()))]
     return frozenset(names)
+
+
+def _given_names(code: CodeType, scope: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the constants and the values of global variables in calls such as `workflow.signal(name=Names.PAID)`."""
+    if ("name",) not in code.co_consts:
+        return
+    is_in_call = False
+    value: Any = None
+    for instruction in dis.get_instructions(code):
+        operation, argument = instruction.opname, instruction.argval
+        is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
+        if operation in ("KW_NAMES", "LOAD_CONST") and code.co_consts[instruction.arg or 0] == ("name",):
+            if is_in_call and isinstance(value, str):
+                yield str.__str__(value)
+            is_in_call = False
+        elif is_attribute and argument in ("signal", "query", "update"):
+            is_in_call, value = True, None
+        elif is_attribute and is_in_call:
+            value = getattr(value, argument, None)
+        elif operation in ("LOAD_CONST", "LOAD_GLOBAL") and value is None:
+            value = argument if operation == "LOAD_CONST" else scope.get(argument)
+        elif operation not in ("PUSH_NULL", "EXTENDED_ARG"):
+            is_in_call = False
 
 
 def _package(value: Any) -> str:

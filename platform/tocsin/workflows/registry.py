@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from contextvars import ContextVar
 from difflib import get_close_matches
+from types import MappingProxyType
 from typing import Any
 
 from tocsin.workflows.errors import OutsideError
@@ -10,6 +13,8 @@ from tocsin.workflows.errors import OutsideError
 activities: dict[str, Any] = {}  # `definitions.Activity`
 workflows: dict[str, Any] = {}  # `definitions.Workflow`
 made_by_workflows: set[str] = set()  # names of the definitions inside workflows
+# Objects of the worker whose code runs, by the names of their activities.
+listed_objects: ContextVar[Mapping[str, object]] = ContextVar("tocsin_objects", default=MappingProxyType({}))
 
 
 def find(registry: dict[str, Any], name: str) -> Any:

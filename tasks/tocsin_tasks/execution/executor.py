@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import copy_context
 from datetime import timedelta
 from typing import Any
 
@@ -74,7 +75,9 @@ class Executor:
         self._tiers = [tier for tier in Tier if tier in served]
         self._settings, self._acks, self._request_stop = settings, acks, request_stop
         self.observer = AttemptObserver(counters)
-        self._thread = threading.Thread(target=self._main, name="tocsin-executor", daemon=True)
+        self._thread = threading.Thread(
+            target=copy_context().run, args=(self._main,), name="tocsin-executor", daemon=True
+        )
         self._loop = asyncio.new_event_loop()
         self._arrived: deque[Delivery] = deque()
         self._woken = False

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import sys
 import tempfile
 from collections.abc import Sequence
 from typing import IO, Any
 
 from tocsin.client import declare
+from tocsin.config import variables
 from tocsin.errors import InvalidError
 from tocsin.model.policy import Failure
 from tocsin.model.secret_reference import fill_secrets
@@ -62,7 +62,7 @@ class FunctionRunner(ProcessRunner):
                 "arguments": arguments, "report": report.fileno(),
             }  # fmt: skip
             program = Program(
-                arguments=[sys.executable, *_CHILD], environment=os.environ, directory=None,
+                arguments=[sys.executable, *_CHILD], environment=variables.environment(), directory=None,
                 stdin=json.dumps(call).encode(), grace=task.stop_grace_sec, options={"pass_fds": [report.fileno()]},
             )  # fmt: skip
             try:

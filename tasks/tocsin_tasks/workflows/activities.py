@@ -7,6 +7,7 @@ DETAILS_SECONDS and when the attempt ends. Activities whose code or codec this w
 another worker.
 
 The run of a cancelled activity ends when its function has, so that its workflow and its permit can wait for that.
+After a timeout or a drain, a function that can be interrupted gets CLEANUP_SECONDS before its end is reported.
 
 Weakness: a sync function cannot be stopped. After its timeout its thread continues until its next heartbeat, or to
 its end; other activities get another thread.
@@ -53,6 +54,7 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.history.events import json_size
 from tocsin.workflows.history.rules import chapter_rules, rules_of_activity
+from tocsin.workflows.host import Host, is_async
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
 from tocsin.workflows.values.json_text import output_json
@@ -87,6 +89,7 @@ logger = logging.getLogger(__name__)
 DETAILS_SECONDS, BEAT_SECONDS = 1.0, 10.0
 OUTAGE_SECONDS = 0.5  # pause before a step asks an unavailable shard again
 SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
+CLEANUP_SECONDS = 10.0  # less than the executor's CLOSE_SECONDS, in which a drain stores the last results
 RESUME_DELAY = timedelta(seconds=2)  # in which a stopped worker exits, with the thread of a sync function
 T = TypeVar("T")
 
@@ -163,11 +166,9 @@ class _Heartbeats:
 class ActivityRunner(Runner):
     """Runner of activities, used on the executor's loop."""
 
-    def __init__(
-        self, settings: Settings, catalog: Catalog, host_loop: asyncio.AbstractEventLoop | None
-    ) -> None:
-        """`host_loop` is the loop of the application that contains the worker, and runs its async activities."""
-        self._catalog, self._host_loop = catalog, host_loop
+    def __init__(self, settings: Settings, catalog: Catalog, host: Host | None) -> None:
+        """`host` is the program that contains the worker, and runs its async activities."""
+        self._catalog, self._host = catalog, host
         self._is_async: dict[str, bool] = {}  # by activity
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
@@ -224,16 +225,23 @@ class ActivityRunner(Runner):
         )
         try:
             timeout = await _wait(work, attempt, heartbeats, task.get("heartbeatSec"))
+            if timeout:
+                await _wait_for_cleanup(call, is_async(activity.function))
             outcome = failed(Reason.TIMEOUT, timeout) if timeout else await _outcome(work, stream)
         except asyncio.CancelledError:
             if attempt.stopped is Stop.CANCELLED:
                 await _wait_for_return(call, attempt, heartbeats, task.get("heartbeatSec"))
                 metrics.activity_ended(activity.name, RunStatus.CANCELLED, clock.monotonic() - began)
+            elif attempt.stopped is Stop.DRAIN:
+                # The thread of a sync function ends with `tocsin worker`, but continues in a program.
+                stops_at_heartbeat = self._host is not None and heartbeats.has_beaten
+                await _wait_for_cleanup(call, is_async(activity.function) or stops_at_heartbeat)
             if attempt.stopped is not Stop.DRAIN or not _can_resume(attempt, heartbeats, stream):
                 raise
             await stream.flush()
             outcome = suspended(Suspension.DEPLOYMENT, RESUME_DELAY)
         finally:
+            call.cancel()  # a blocked loop must not begin the function later
             stream.close()
             local_activities.last_seconds[activity.name] = clock.monotonic() - began
         if isinstance(outcome, Succeeded):
@@ -276,6 +284,8 @@ class ActivityRunner(Runner):
         call: Future[None],
     ) -> Outcome:
         """Decode the arguments, call the function and encode its outcome; runs on the loop of the activities."""
+        if self._host is not None:
+            self._host.apply_context()
         try:
             chapter_rules.set(rules_of_activity(attempt.claimed.task["activity"]))
             task = await self._with_codec(each, attempt.claimed.task["activity"], self.values.open)
@@ -301,10 +311,10 @@ class ActivityRunner(Runner):
         running.set(context)
         arguments, function = attempt.arguments_payload or Payload(task), _in_scope(activity, attempt, call)
         attempt.arguments_payload = None
-        if self._host_loop is not None and _is_async(activity.function):
-            function = partial(_call_on, self._host_loop, function)
+        if self._host is not None and is_async(activity.function):
+            function = partial(self._host.call, function)
         try:
-            if uses_django() and _is_async(activity.function):
+            if uses_django() and is_async(activity.function):
                 async with own_django_thread():
                     result = await run_activity(activity, arguments, function)
             else:
@@ -389,17 +399,6 @@ async def _outcome(work: asyncio.Future[Outcome], stream: StreamWriter) -> Outco
     return failed(Reason.RAISED, describe(exception)) if exception else work.result()
 
 
-def _is_async(function: Callable[..., Any]) -> bool:
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
-
-
-async def _call_on(
-    loop: asyncio.AbstractEventLoop, function: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> Any:
-    """Await a function on the loop of another thread, with this task's context variables and cancellation."""
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(*args, **kwargs), loop))
-
-
 def _in_scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -> Callable[..., Any]:
     """Return the activity's function inside `_scope`."""
 
@@ -410,10 +409,8 @@ def _in_scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]
         finally:
             close_connections()  # Django keeps caches in the context, which ends with this call
 
-    is_async = inspect.iscoroutinefunction(activity.function)
-    return hooks.surrounded(
-        activity.function if is_async else call_sync, partial(_scope, activity, attempt, call)
-    )
+    function = activity.function if inspect.iscoroutinefunction(activity.function) else call_sync
+    return hooks.surrounded(function, partial(_scope, activity, attempt, call))
 
 
 @contextmanager
@@ -470,6 +467,12 @@ async def _wait(
     finally:
         work.cancel()
     return ""
+
+
+async def _wait_for_cleanup(call: Future[None], is_interrupted: bool) -> None:
+    """Prevent a call that has not begun, or wait for the `finally` blocks of an interrupted one."""
+    if not call.cancel() and is_interrupted:
+        await wait_for_any([asyncio.wrap_future(call)], CLEANUP_SECONDS)
 
 
 async def _wait_for_return(

@@ -10,6 +10,7 @@ import logging
 import re
 import threading
 from collections.abc import Callable
+from contextvars import copy_context
 from datetime import timedelta
 
 import psycopg
@@ -55,7 +56,9 @@ RETURNING 1
 def start(settings: Settings) -> Callable[[], None]:
     """Start the thread, and return the function that stops it."""
     stopping = threading.Event()
-    threading.Thread(target=_run, args=(settings, stopping), name="outbox", daemon=True).start()
+    threading.Thread(
+        target=copy_context().run, args=(_run, settings, stopping), name="outbox", daemon=True
+    ).start()
     return stopping.set
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
@@ -116,20 +117,23 @@ class Placement:
             # Without an app in this worker, the app of the step may have no worker of its own.
             release = app_release((self._has_celery_app and task["app"]) or "")
             return replace(child, definition=child.definition | {"release": release})
-        has_code = (kind == ACTIVITY and self._catalog.has_activity(task["name"])) or (
-            kind == WORKFLOW and _is_own(task["name"], self._catalog)
-        )
-        if (
-            self.own is None
-            or not has_code
-            or not self._has_release_in(self.own, child.definition.get("pool"))
-        ):
+        if self.own is None or kind not in (ACTIVITY, WORKFLOW):
             return child
-        return replace(child, definition=child.definition | {"release": self.own.name})
+        # Also of the other releases, because some workers of this one may not have started yet.
+        application = self._releases.related(self.own)
+        has_code = any(
+            task["name"] in (release.activities if kind == ACTIVITY else release.functions)
+            for release in application
+        )
+        pool = child.definition.get("pool")
+        has_pool = pool is None or any(pool in release.pools for release in application)
+        if has_pool and (has_code or self._has_code(kind, task["name"])):
+            return replace(child, definition=child.definition | {"release": self.own.name})
+        return child
 
-    def _has_release_in(self, own: Release, pool: str | None) -> bool:
-        """Return whether the application has workers with a release in a pool; None is that of the workflow."""
-        return pool is None or any(pool in release.pools for release in self._releases.related(own))
+    def _has_code(self, kind: str, name: str) -> bool:
+        """Return whether this worker has a function, which a workflow may have defined after the registration."""
+        return self._catalog.has_activity(name) if kind == ACTIVITY else _is_own(name, self._catalog)
 
     def _candidates(self) -> Iterator[Release]:
         # A query does not wait for a release without workers.
@@ -208,8 +212,9 @@ def registration_of(settings: Settings, catalog: Catalog) -> releases.Registrati
         for name, workflow in definitions.workflows.items()
         if _is_own(name, catalog)
     }
+    activities = [name for name in list(definitions.activities) if catalog.has_activity(name)]
     return releases.Registration(
-        settings.release, settings.pool_names, settings.served_teams, workflows, local_sources()
+        settings.release, settings.pool_names, settings.served_teams, workflows, local_sources(), activities
     )
 
 
@@ -218,9 +223,11 @@ def register(settings: Settings, registration: releases.Registration) -> None:
     shard = settings.shards.shards[0]
     try:
         with connect(shard.url) as conn:
-            releases.register(conn, registration)
+            is_extended = releases.register(conn, registration)
     except psycopg.Error as error:
         raise ShardUnavailableError(f"shard {shard.name} cannot be reached: {error}") from error
+    if is_extended:
+        time.sleep(REFRESH_SECONDS)  # until the other workers send the release's calls to this one
 
 
 def _is_own(function: str, catalog: Catalog) -> bool:

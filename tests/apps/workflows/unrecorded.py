@@ -21,6 +21,7 @@ def ask(tag: str, text: str, stamp: str = "") -> str:
     if "kills" in text and activity.info().attempt == 1:
         os._exit(5)
     while "waits" in text and not Ledger(tag).is_fixed:
+        activity.heartbeat()
         time.sleep(0.05)
     return text.upper()
 

@@ -9,7 +9,8 @@ from tocsin import Client
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 FLOWS = """
-import asyncio
+import asyncio, time
+from pathlib import Path
 from tocsin import activity, workflow
 from prices.table import PRICE
 
@@ -17,8 +18,14 @@ from prices.table import PRICE
 def price() -> int:
     return PRICE
 
+@activity(max_attempts=1)
+def generate_code() -> None:
+    Path("generated.py").write_text("x = 1")
+    time.sleep(1)  # in which the dev server notices the file
+
 @workflow
 async def quote() -> list[int]:
+    await generate_code()
     first, go = await price(), asyncio.Event()
     @workflow.update
     def ping() -> None: ...
@@ -54,3 +61,5 @@ def test_running_workflow_gets_the_edit_after_a_syntax_error(tmp_path, monkeypat
         dev.process.wait_for_line("the worker runs the new code")
         run.signal("proceed")
         assert run.result() == [1, 2]
+        assert (tmp_path / "generated.py").exists()
+        assert "generated.py" not in dev.process.text()

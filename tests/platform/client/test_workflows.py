@@ -214,6 +214,7 @@ def test_failed_workflow_shows_its_traceback_and_is_reset(incidents: Incidents, 
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # needs other kinds of tasks
 def test_workflows_and_jobs_are_executed_in_one_call(shop: Shop, client: Client) -> None:
     shop.worker()
     assert client.execute_workflow(code.count, 2, pause=0, id="two") == 2

@@ -203,6 +203,7 @@ def test_task_that_no_worker_sends_ends_at_its_limit(limit: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # needs other kinds of tasks
 def test_chord_on_the_team_s_workers(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "team.py").write_text(textwrap.dedent(PROJECT))
     url = str(shop.platform.client.base_url)

@@ -7,8 +7,8 @@ import pytest
 from tocsin import Client, activity, workflow
 from tocsin.testing import Environment
 from tocsin.workflows.catalog import Catalog
-from tocsin.workflows.errors import OutsideError
-from tocsin.workflows.testing import run
+from tocsin.workflows.errors import DeterminismError, OutsideError
+from tocsin.workflows.testing import replay, run
 
 
 class Calendar:
@@ -93,3 +93,84 @@ def test_worker_executes_only_its_lists_and_the_built_in_activities():
 def test_invalid_lists_are_refused(lists, message):
     with pytest.raises((TypeError, ValueError), match=message):
         Catalog(**lists)
+
+
+class Channel:
+    @activity
+    async def send(self) -> str:
+        return type(self).__name__
+
+    @activity(name="close")
+    async def close(self) -> str:
+        return type(self).__name__
+
+
+class Mail(Channel): ...
+
+
+class Sms(Channel): ...
+
+
+class Pager(Channel):
+    @activity
+    async def send(self) -> str:
+        return f"loud {await super().send.function()}"
+
+
+class Fax(Channel):
+    async def send(self) -> str:
+        return "paper"
+
+
+@workflow
+async def notify(*classes: str) -> list[str]:
+    return [await method() for name in classes for method in (globals()[name].send, globals()[name].close)]
+
+
+def test_each_subclass_executes_its_own_calls():
+    with Environment(workflows=[notify], activities=[Mail(), Sms(), Pager(), Channel()]):
+        replies = Client().execute_workflow(notify, "Sms", "Mail", "Pager", "Channel", "Pager")
+    assert replies == [
+        "Sms",
+        "Sms",
+        "Mail",
+        "Mail",
+        "loud Pager",
+        "Pager",
+        "Channel",
+        "Channel",
+        "loud Pager",
+        "Pager",
+    ]
+    assert (Sms.send.name, Sms.close.name) == (f"{__name__}.Sms.send", "Sms.close")
+
+
+@pytest.mark.parametrize(
+    ("objects", "called", "message"),
+    [
+        ([Mail()], "Sms", "Sms.send is unknown"),
+        ([Mail(), Sms()], "Channel", r"several listed objects inherit it, call .*Sms\.send"),
+    ],
+)
+def test_method_does_not_run_on_an_object_of_another_class(objects, called, message):
+    with Environment(workflows=[notify], activities=objects), pytest.raises(OutsideError, match=message):
+        Client().execute_workflow(notify, called)
+
+
+def test_override_without_the_decorator_needs_to_be_the_only_object():
+    with pytest.raises(ValueError, match="each override @activity"):
+        Catalog(activities=[Mail(), Fax()])
+
+
+def test_stand_in_for_a_method_applies_to_its_subclasses():
+    stand_ins = {Channel.send: lambda: "any", Mail.send: lambda: "mail", "close": lambda: "closed"}
+    assert run(notify, "Sms", "Mail", activities=stand_ins).result == ["any", "closed", "mail", "closed"]
+
+
+def test_history_of_release_0_6_has_the_name_of_the_base_class():
+    history = run(notify, "Channel", activities=[Sms()]).history
+    history[0].data.update(args=["Sms"])
+    with pytest.raises(DeterminismError, match=r"Sms\.send"):
+        replay(notify, history)
+    history[0].data.update(rules=6)
+    replay(notify, history)

@@ -151,6 +151,7 @@ def test_repeated_cancellation_does_not_interrupt_the_cleanup(incidents: Inciden
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # checks its advice
 def test_workflow_with_an_unknown_name_can_be_cancelled(incidents: Incidents) -> None:
     cancelled, waiting = incidents.start("payuot"), incidents.start("payuot", tag="other")
     incidents.post(f"/{cancelled}/cancel")

@@ -25,6 +25,7 @@ def failed_pipeline(incidents, tag, shape):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tried", [False, True], ids=["first", "after a plain repair"])
+@pytest.mark.layouts("command", "embedded")  # activities must not be passed on
 def test_only_the_failed_calls_are_repeated_on_request(sharded_incidents, has_tried):
     incidents = sharded_incidents
     incidents.worker(TOCSIN_WORKFLOWS="workflows.pipelines")

@@ -18,6 +18,7 @@ WORKERS = [name for name in POINTS if name.startswith(("step-", "activity-", "at
 @pytest.mark.slow
 @pytest.mark.ci_cases("0")
 @pytest.mark.parametrize("half", [0, 1])
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_workers_can_die_at_every_crash_point(shop: Shop, half: int) -> None:
     """Continue one workflow on a sequence of workers, each of which dies at another crash point."""
     points = WORKERS[half::2]

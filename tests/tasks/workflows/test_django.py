@@ -23,6 +23,7 @@ CONNECTIONS = "FROM pg_stat_activity WHERE application_name = 'django_shop' AND 
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # a program has its own threads for `asyncio.to_thread`
 def test_connections_are_renewed_and_none_stays_open(shop: Shop) -> None:
     platform = shop.platform
     platform.database.execute("CREATE TABLE shop_orders (id serial PRIMARY KEY)")

@@ -93,6 +93,7 @@ def test_results_that_exceed_one_read_of_the_inbox_all_arrive(incidents):
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # of an earlier release
 def test_worker_of_release_0_5_reads_large_starts_histories_and_steps(incidents):
     worker = incidents.worker(**BULKY)
     begun = start(incidents, "elsewhere", ROWS)

@@ -36,6 +36,7 @@ def _continue_cold(incidents: Incidents, steps: int) -> float:
     return seconds
 
 
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_cold_worker_continues_a_history_of_several_pages(incidents: Incidents) -> None:
     _continue_cold(incidents, 1100)
 

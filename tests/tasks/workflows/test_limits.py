@@ -30,6 +30,7 @@ def test_activities_and_children_go_to_their_pools(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command", "embedded")  # activities must not be passed on
 def test_limit_holds_for_all_workflows_together(shop: Shop) -> None:
     shop.worker(**NEXT)
     runs = [_start(shop, "queues_up", 6) for _ in range(2)]

@@ -152,6 +152,7 @@ def test_terminating_a_workflow_cancels_its_activities(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # needs other kinds of tasks
 def test_children_and_chapters_and_tasks_of_other_kinds(shop: Shop) -> None:
     shop.worker()
     runs = [

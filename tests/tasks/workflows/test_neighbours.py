@@ -37,6 +37,7 @@ def test_children_of_an_activity_behave_as_under_a_plain_program(incidents):
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_parallel_activities_are_spread_and_a_single_one_stays_local(incidents):
     workers = {incidents.worker(**MODULE).pid for _ in range(2)}
     assert set(incidents.outcome(start(incidents, "film", "long", 6))) == workers

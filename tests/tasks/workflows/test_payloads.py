@@ -4,6 +4,7 @@ import pytest
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_result_and_argument_are_each_encoded_and_decoded_once(incidents):
     incidents.worker(TOCSIN_WORKFLOWS="workflows.counted")
     run_id = incidents.post("", workflow="workflows.counted.ship", id="parcel", args=["parcel"])["runId"]

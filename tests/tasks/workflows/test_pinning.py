@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from tests.support import previous
 from tests.support.command_line import tocsin
 from tests.support.paths import APPS
-from tests.support.workflows import Incidents
+from tests.support.workflows import LAYOUTS, Incidents
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import services
 from tocsin.diagnosis.examination import examine
@@ -78,6 +79,9 @@ def steps_on(code: str) -> list[str]:
     return [f"{step} {code} on {code}" for step in ("reserve", "charge", f"ship {code}")]
 
 
+@pytest.mark.parametrize(
+    "layout", ["command", *(pytest.param(name, marks=pytest.mark.slow) for name in LAYOUTS[1:])]
+)
 def test_workflow_stays_on_its_release_until_it_continues_as_new(releases: Deployments) -> None:
     releases.deploy("1", activate=False)
     releases.deploy("2", activate=False)
@@ -99,6 +103,15 @@ def test_workflow_stays_on_its_release_until_it_continues_as_new(releases: Deplo
     assert releases.outcome(endless) == [[0, "1"], [1, "2"], [-1, "2"]]
     assert releases.ledger("endless").lines() == ["invoice 0 1 on 1", "invoice 1 2 on 2"]
     assert releases.releases()["1"]["canStop"]
+
+
+@pytest.mark.long
+@pytest.mark.layouts("split")
+def test_split_workers_of_release_0_6_let_activities_leave_their_release(releases: Deployments) -> None:
+    releases.shop.env["PYTHONPATH"] = f"{previous.unpack('a7d4fa77')['PYTHONPATH']}:{APPS}"
+    releases.deploy("1")
+    releases.deploy("2", activate=False)
+    assert "2" in {releases.finish(releases.begin("unchanged", f"order-{number}")) for number in range(20)}
 
 
 @pytest.mark.long

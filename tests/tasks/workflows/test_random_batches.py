@@ -77,6 +77,7 @@ def test_further_batches(sharded_incidents: Incidents, search_seed: int) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("old_resets", [0, 2])
+@pytest.mark.layouts("command")  # of an earlier release
 def test_failed_and_half_repaired_batches_of_release_0_6_are_repaired(
     incidents: Incidents, old_resets: int
 ) -> None:
@@ -94,6 +95,7 @@ def test_failed_and_half_repaired_batches_of_release_0_6_are_repaired(
 
 
 @pytest.mark.long
+@pytest.mark.layouts("command")  # of an earlier release
 def test_batches_find_the_faults_of_release_0_6(incidents: Incidents) -> None:
     _, env = start_release_0_6(incidents)
     operators = [Operator(incidents, seed, **env) for seed in range(30)]

@@ -89,6 +89,7 @@ def test_faults_in_further_programs(incidents: Incidents, search_seed: int) -> N
 
 
 @pytest.mark.long
+@pytest.mark.layouts("command")  # of an earlier release
 def test_faults_find_the_lost_request_of_release_0_5(incidents: Incidents) -> None:
     path = f"{previous.unpack('7b7bb463')['PYTHONPATH']}:{APPS}"
     with pytest.raises(pytest.fail.Exception, match="a workflow waits for nothing"):

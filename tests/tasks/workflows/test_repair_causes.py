@@ -217,6 +217,7 @@ def test_other_tasks_keep_a_time_that_they_got_from_the_failure(incidents: Incid
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # needs other kinds of tasks
 def test_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
     incidents.worker()
     _repair(incidents, _fail(incidents, "calls_over_http", f"{incidents.shop.receiver.url}/status/400"))
@@ -272,6 +273,7 @@ def test_run_is_continued_only_once(incidents: Incidents) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incidents) -> None:
     incidents.worker()
     incidents.start("reports_later", tag="order")

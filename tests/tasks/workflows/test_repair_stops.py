@@ -122,6 +122,7 @@ def test_repair_is_guarded_after_a_wait_and_shows_no_encrypted_value(incidents):
     assert incidents.count("data::text LIKE '%receipt%'", "workflow_events") == 0
 
 
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_one_rehearsal_serves_all_failed_items_of_a_loop(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "long_loop", 200)

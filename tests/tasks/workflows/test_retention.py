@@ -12,6 +12,7 @@ from tocsin.config.settings import Settings
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command")  # needs other kinds of tasks
 def test_workflow_is_usable_for_the_retention_after_its_end(shop: Shop) -> None:
     platform, client = shop.platform, shop.platform.client
     shop.worker()

@@ -95,6 +95,7 @@ def test_repair_gives_each_call_its_own_result(incidents: Incidents, slots: int,
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_agent_continues_after_its_worker_is_killed(incidents: Incidents) -> None:
     example = {"TOCSIN_WORKFLOWS": "agent", "PYTHONPATH": str(ROOT / "examples")}
     with tocsin.Client(str(incidents.platform.client.base_url)) as client:

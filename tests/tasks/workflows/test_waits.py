@@ -28,6 +28,7 @@ def _listed(shop: Shop, **filters: Any) -> dict[str, Any]:
 
 
 @pytest.mark.slow
+@pytest.mark.layouts("command", "embedded")  # activities must not be passed on
 def test_stuck_workflows_are_listed_with_their_problem(shop: Shop) -> None:
     platform = shop.platform
     shop.worker(TOCSIN_WORKFLOWS="workflows.stuck")

@@ -16,20 +16,21 @@ from tocsin.model.served_teams import ServedTeams
 
 _LOCK = """
 INSERT INTO releases (name, pools, functions, sources) VALUES (%s, '{}', '{}', '{}')
-ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp() RETURNING sources, teams
+ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp() RETURNING sources, teams, pools, functions || activities
 """
 # Workers of one release may have different pools and modules.
 _ADD = """
 UPDATE releases SET pools = ARRAY(SELECT DISTINCT unnest(pools || %s::text[])),
     functions = ARRAY(SELECT DISTINCT unnest(functions || %s::text[])),
     sources = ARRAY(SELECT DISTINCT unnest(sources || %s::text[])),
+    activities = ARRAY(SELECT DISTINCT unnest(activities || %s::text[])),
     parameters = CASE WHEN parameters ?& %s::text[] THEN parameters ELSE %s::jsonb || coalesce(parameters, '{}') END,
     teams = %s::text[]
 WHERE name = %s
 """
 # Workers read this twice a second, so it leaves out the parameters that they have.
 _READ = """
-SELECT name, pools, functions, sources, r.teams, created_at, activated_at, count(w.worker_id),
+SELECT name, pools, functions, activities, sources, r.teams, created_at, activated_at, count(w.worker_id),
        CASE WHEN name || ':' || cardinality(functions) <> ALL(%s::text[]) THEN parameters END
 FROM releases r
 LEFT JOIN workers w ON w.release = r.name AND w.expires_at > clock_timestamp() AND w.duty = 'serving' GROUP BY name
@@ -49,6 +50,7 @@ class Registration(NamedTuple):
     teams: ServedTeams
     workflows: Mapping[str, Parameters]
     sources: Sequence[str]
+    activities: Sequence[str]
 
 
 class Worker(NamedTuple):
@@ -59,18 +61,23 @@ class Worker(NamedTuple):
     queues: list[str] | None
 
 
-def register(conn: Connection[Any], worker: Registration) -> None:
-    """Add a worker's part to its release. Raises InvalidError if the name is that of other code."""
+def register(conn: Connection[Any], worker: Registration) -> bool:
+    """Add a worker's part to its release; return whether that extends the parts of other workers.
+
+    Raises InvalidError if the name is that of other code.
+    """
     with conn.transaction():
-        ((sources, teams),) = conn.execute(_LOCK, (worker.name,)).fetchall()
+        ((sources, teams, pools, names),) = conn.execute(_LOCK, (worker.name,)).fetchall()
         if changed := changed_modules(worker.sources, sources):
             raise _name_in_use(f"release {worker.name} exists with other code in {', '.join(changed)}")
         if not worker.teams.overlaps(ServedTeams.of(teams)):
             raise _name_in_use(f"release {worker.name} belongs to another team")
         functions = list(worker.workflows)
         parameters = json.dumps({name: asdict(value) for name, value in worker.workflows.items()})
-        lists = list(worker.pools), functions, list(worker.sources), functions
+        lists = list(worker.pools), functions, list(worker.sources), list(worker.activities), functions
         conn.execute(_ADD, (*lists, parameters, worker.teams.column, worker.name))
+    is_covered = {*worker.pools} <= {*pools} and {*functions, *worker.activities} <= {*names}
+    return bool(pools) and not is_covered
 
 
 def _name_in_use(detail: str) -> InvalidError:
@@ -103,12 +110,19 @@ def _releases(rows: Iterable[Any], earlier: Releases) -> Releases:
     cached = {release.name: release.parameters for release in earlier.ranked}
     return Releases(
         Release(
-            name=name, pools=frozenset(pools), functions=frozenset(functions), created_at=created_at,
-            activated_at=activated_at, workers=count, sources=frozenset(sources), teams=ServedTeams.of(teams),
+            name=name,
+            pools=frozenset(pools),
+            functions=frozenset(functions),
+            activities=frozenset(activities),
+            created_at=created_at,
+            activated_at=activated_at,
+            workers=count,
+            sources=frozenset(sources),
+            teams=ServedTeams.of(teams),
             parameters=_parameters(stored) if stored else cached.get(name, {}),
         )
-        for name, pools, functions, sources, teams, created_at, activated_at, count, stored in rows
-    )  # fmt: skip
+        for name, pools, functions, activities, sources, teams, created_at, activated_at, count, stored in rows
+    )
 
 
 def _parameters(stored: Mapping[str, Any]) -> dict[str, Parameters]:

@@ -653,6 +653,7 @@ releases = Table(
     Column("seen_at", Instant, nullable=False, server_default=NOW),
     Column("teams", ARRAY(Text)),  # of the worker that has registered it last
     Column("parameters", JSONB),  # by function; see `model/parameters.py`
+    Column("activities", ARRAY(Text), nullable=False, server_default="{}"),
     comment="Releases of workflow code that workers have registered (first shard only)",
 )
 

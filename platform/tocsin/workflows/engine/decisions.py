@@ -26,7 +26,7 @@ from tocsin.ids import own_run, own_run_id, parse_run_id
 from tocsin.model.policy import is_unrepeatable
 from tocsin.workflows import children, messaging
 from tocsin.workflows.children import ChildHandle
-from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere
+from tocsin.workflows.definitions import Activity, Workflow, activities, elsewhere, encode_activity_call
 from tocsin.workflows.engine.answers import LIVE, Answers, Record
 from tocsin.workflows.engine.earlier_calls import (
     Call,
@@ -411,7 +411,7 @@ class Decisions(ABC):
         try:
             # Also without encoding, so that the later checks of this step keep their numbers.
             if payload := self.checked(
-                lambda: None if digest else data.encode_call(request.function, args, kwargs)
+                lambda: None if digest else encode_activity_call(request, args, kwargs)
             ):
                 values = {"digest": digest_of(payload.fields), "arguments": payload.fields}
                 return self.activity(request, fields | values, payload)

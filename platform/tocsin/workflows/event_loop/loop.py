@@ -24,6 +24,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
 from contextvars import Context
 from functools import cache
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Protocol
 
 from tocsin.workflows.errors import OutsideError
@@ -367,8 +368,14 @@ def _number_of(gathered: Any) -> int:
 @cache
 def patch_asyncio() -> None:
     """Replace the parts for which asyncio has no hook; only processes that run or check workflows do so."""
-    asyncio.as_completed = as_completed
-    asyncio.all_tasks = all_tasks
     asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]
+    replacements: dict[Any, Any] = {_as_completed: as_completed, _all_tasks: all_tasks}
     if sys.version_info >= (3, 12):
-        python_311.install()
+        replacements |= python_311.REPLACEMENTS
+    # In all modules, because a program may have imported the names before it starts its worker.
+    for name, module in list(sys.modules.items()):
+        if issubclass(type(module), ModuleType) and name not in (__name__, python_311.__name__):
+            variables = object.__getattribute__(module, "__dict__")  # `vars` would load a lazy module
+            for variable, value in list(variables.items()):
+                if type(value) in (FunctionType, BuiltinFunctionType) and value in replacements:
+                    variables[variable] = replacements[value]

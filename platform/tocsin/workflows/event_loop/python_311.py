@@ -72,7 +72,4 @@ def gather(*awaitables: Any, return_exceptions: bool = False) -> Any:
     return delayed
 
 
-def install() -> None:
-    """Replace both functions of asyncio."""
-    asyncio.wait_for = wait_for  # noqa: TID251
-    asyncio.gather = gather
+REPLACEMENTS = {_wait_for: wait_for, _gather: gather}

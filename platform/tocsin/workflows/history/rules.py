@@ -69,6 +69,7 @@ class Rules:
         self.names_modules = since_7  # a subclass is found by its name alone
         self.guards_masked_secrets = since_7  # a secret in a result arrives with asterisks as its value
         self.reads_own_types = since_7  # serializers apply only in models; a subclass of `str` is unreadable
+        self.distinguishes_objects = since_7  # a method has one name for all subclasses and objects
 
 
 CURRENT_RULES = Rules(7)

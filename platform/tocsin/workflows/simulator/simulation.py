@@ -26,6 +26,7 @@ from tocsin.workflows.engine.earlier_calls import outcome_of
 from tocsin.workflows.errors import PermanentError
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import GIVEN_UP, PARENT_ENDED, REQUESTS, STOPPED, Event, Kind
+from tocsin.workflows.host import Host
 from tocsin.workflows.options import StartOptions
 from tocsin.workflows.requests import id_rules
 from tocsin.workflows.simulator import stand_ins
@@ -48,6 +49,7 @@ class Simulation:
     ) -> None:
         self.catalog = catalog or Catalog()
         self.now, self._stand_ins, self._order = now, replacements, order
+        self.workers: list[tuple[Catalog, Host]] = []  # that the program under test has started
         self.runs: list[SimulatedRun] = []
         self._by_id: dict[str, SimulatedRun] = {}  # by run ID, and the newest one by workflow ID
         self._replaced: set[str] = set()  # run IDs of the children that have a stand-in
@@ -349,14 +351,18 @@ class Simulation:
 
     def _execute(self, run: SimulatedRun, request: Event) -> list[Event]:
         """Execute an activity or let a child begin; return the workflow's new events if that takes no time."""
-        stand_in = self._stand_ins.get(next(iter(request.data.get("task", ())), request.data["name"]))
+        stand_in = stand_ins.find_stand_in(self._stand_ins, request)
         if stand_in is stand_ins.no_worker:
             return []
         if request.kind is Kind.ACTIVITY_WANTED:
-            if stand_in is None and self.catalog.is_listed and "task" not in request.data:
-                self.catalog.activity(request.data["name"])  # raises where the worker would be stuck
+            name = request.data["name"]
+            catalog, host = next(
+                (worker for worker in self.workers if worker[0].has_activity(name)), (self.catalog, None)
+            )
+            if stand_in is None and catalog.is_listed and "task" not in request.data:
+                stand_in = catalog.activity(name).function  # raises where the worker would be stuck
             kind, context = Kind.ACTIVITY_ENDED, self._context(run, request)
-            took, outcome = stand_ins.execute(request.with_arguments(), stand_in, context)
+            took, outcome = stand_ins.execute(request.with_arguments(), stand_in, context, host)
         elif stand_in is not None and request.seq not in run.children:
             kind, (took, outcome) = Kind.CHILD_ENDED, stand_ins.execute_child(request, stand_in)
         else:

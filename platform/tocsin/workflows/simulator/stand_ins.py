@@ -24,7 +24,7 @@ from tocsin.model.tasks.task import KINDS
 from tocsin.schedules import values as durations
 from tocsin.workflows import hooks
 from tocsin.workflows.activity_context import ActivityContext, running
-from tocsin.workflows.catalog import activities_by_name
+from tocsin.workflows.catalog import activities_by_name, is_method_with_activity
 from tocsin.workflows.definitions import (
     Activity,
     ActivityOptions,
@@ -37,7 +37,8 @@ from tocsin.workflows.definitions import (
 )
 from tocsin.workflows.errors import PermanentError, describe, is_permanent, log_activity_failure
 from tocsin.workflows.history.events import Event
-from tocsin.workflows.simulator import celery_stand_in, django_thread
+from tocsin.workflows.host import Host
+from tocsin.workflows.simulator import celery_stand_in, django_thread, program_loop
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
 from tocsin.workflows.values.payload import Payload
@@ -88,10 +89,22 @@ def by_name(stand_ins: StandIns) -> dict[str, Callable[..., Any]]:
     return stand_ins_by_name
 
 
+def find_stand_in(stand_ins: Mapping[str, Callable[..., Any]], request: Event) -> Callable[..., Any] | None:
+    """Return the stand-in for a request. That of a method also applies to the subclasses that inherit the method."""
+    name = next(iter(request.data.get("task", ())), request.data["name"])
+    if name in stand_ins or name not in activities:
+        return stand_ins.get(name)
+    of_base_class = stand_ins.get(activities[name].declared_name)
+    return None if is_method_with_activity(of_base_class) else of_base_class
+
+
 def execute(
-    request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext
+    request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext, host: Host | None
 ) -> tuple[timedelta, Result]:
-    """Execute an activity with all its attempts; return the total duration, and the result or error."""
+    """Execute an activity with all its attempts; return the total duration, and the result or error.
+
+    `host` is the program whose worker has the activity.
+    """
     options, total = _options(request), timedelta(0)
     limit, step_prefix = timedelta(seconds=options.timeout_sec), f"test-{uuid4().hex}/"
     beats: list[Any] = [None]  # details of heartbeats
@@ -106,7 +119,8 @@ def execute(
             try:
                 info = replace(context.info, attempt=attempt, details=data.fresh(beats[-1]))
                 of_attempt = replace(context, info=info, step_prefix=step_prefix, step_names=set())
-                result = django_thread.call(partial(_call, request, stand_in, of_attempt))
+                with program_loop.blocking():
+                    result = django_thread.call(partial(_call, request, stand_in, of_attempt, host))
                 return total + duration, {"result": result}
             except Exception as exception:
                 if attempt <= _LOGGED_ATTEMPTS:
@@ -162,7 +176,9 @@ def _options(request: Event) -> ActivityOptions:
     return activity.options
 
 
-def _call(request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext) -> Any:
+def _call(
+    request: Event, stand_in: Callable[..., Any] | None, context: ActivityContext, host: Host | None
+) -> Any:
     name = request.data["name"]
     if "task" in request.data:
         if is_step_of_canvas(request.data["task"]):
@@ -177,12 +193,16 @@ def _call(request: Event, stand_in: Callable[..., Any] | None, context: Activity
         raise PermanentError(
             f"pass its object to the test: activities=[{activity.function.__qualname__.split('.')[-2]}(…)]"
         )
-    token = running.set(context)
-    try:
-        function = _surrounded(stand_in or activity.function, lambda: hooks.entered(context.info))
-        return _complete(activity.execute(request.data, function))
-    finally:
-        running.reset(token)
+    function = stand_in or activity.function
+
+    async def execute_in_context() -> Any:
+        if host is not None:
+            host.apply_context()
+        running.set(context)
+        inner = _surrounded(function, lambda: hooks.entered(context.info))
+        return await activity.execute(request.data, program_loop.placed(function, inner, host))
+
+    return _complete(execute_in_context())
 
 
 def _surrounded(function: Callable[..., Any], scope: hooks.Scope) -> Callable[..., Any]:
@@ -195,7 +215,7 @@ def _complete(work: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine to its end, in a thread if the test is async, since its loop cannot run another coroutine."""
     if uses_django():
         return django_thread.complete(work)
-    if not django_thread.has_running_loop():
+    if asyncio._get_running_loop() is None:
         return asyncio.run(work)
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(copy_context().run, asyncio.run, work).result()

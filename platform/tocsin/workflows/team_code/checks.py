@@ -54,7 +54,6 @@ _UNSAFE = {
     "asyncio.to_thread": _USE_ACTIVITY,
     "asyncio.run": "await it",
     # Imported by name before tocsin replaced the function: it orders coroutines by their addresses.
-    "asyncio.tasks.as_completed": "import asyncio and write asyncio.as_completed(…)",
     "builtins.hash": "compare the values, or use hashlib: a hash differs in each process",
     "builtins.id": "write `is`, or use your own number: an address differs in each process",
     "asyncio.open_connection": _USE_ACTIVITY,

@@ -20,7 +20,7 @@ def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> N
     """Import modules. Raises InvalidError, whose cause is the error of a module or of Django."""
     loggers = [logger for logger in logging.root.manager.loggerDict.values() if _is_enabled(logger)]
     if setting == "TOCSIN_WORKFLOWS":
-        patch_asyncio()  # first, for modules that import its names
+        patch_asyncio()  # first, for modules that keep its functions in other places than their variables
     django_error = _set_up_django()
     for name in names:
         try:

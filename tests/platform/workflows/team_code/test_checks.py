@@ -9,7 +9,6 @@ import os
 import random
 import time
 import uuid
-from asyncio.tasks import as_completed  # as `from asyncio import …` does before tocsin is imported
 from datetime import date, datetime
 from time import time as clock
 
@@ -109,8 +108,6 @@ def next_number() -> int:
 @workflow
 async def depends_on_its_process(skus: list[str], chosen: set[str]) -> None:
     global COUNT
-    for ended in as_completed([price(sku) for sku in skus]):  # asyncio.tasks.as_completed
-        await ended
     await asyncio.gather(*{price(sku) for sku in skus})  # an unpacked set
     names = set(skus)
     for name in names:  # a loop over a set
