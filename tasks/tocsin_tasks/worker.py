@@ -11,7 +11,7 @@ import json
 import logging
 import threading
 from collections.abc import Iterable, Mapping
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from difflib import get_close_matches
@@ -77,16 +77,23 @@ class Worker:
         self._ready: Future[None] = Future()
         self._ended: asyncio.Future[None] | None = None
         self._host: Host | None = None
-        self._stop_requested = threading.Event()
         self._is_simulated = False
+        self._stop_requested: Future[None] = Future()
 
     async def __aenter__(self) -> Self:
         """Start, and return when the worker takes runs. Raises WorkerError."""
         if self._ended is not None:
             raise WorkerError("this worker has been started before: create a new one")
+        from tocsin.client import substitute  # only this kind of worker needs its dependencies
+
+        self._host = Host()
+        if substitute.current is not None:
+            (stack := ExitStack()).enter_context(substitute.current.worker(self._catalog, self._host))
+            self._ended, self._is_simulated = asyncio.wrap_future(self._stop_requested), True
+            self._ended.add_done_callback(lambda _: stack.close())
+            return self
         ended: Future[None] = Future()
         self._ended, ready = asyncio.wrap_future(ended), asyncio.wrap_future(self._ready)
-        self._host = Host()
         work = partial(self._work, self._host, ended)
         threading.Thread(target=Context().run, args=(work,), name="tocsin-worker", daemon=True).start()
         try:
@@ -130,7 +137,8 @@ class Worker:
     def stop(self, *, drain: bool = True) -> None:
         """Ask the worker to end, from any thread. Without `drain`, it interrupts its running activities."""
         self._is_stopped = True
-        self._stop_requested.set()
+        with suppress(InvalidStateError):  # not the first request
+            self._stop_requested.set_result(None)
         if (app := self._app) is not None:
             app.stop()
             if not drain:
@@ -145,25 +153,17 @@ class Worker:
         return readiness_problems(self._controller, self._app)
 
     def _work(self, host: Host, ended: Future[None]) -> None:
-        """Run the worker of a program; in a test environment, give its activities to that environment."""
+        """Run the worker of a program, in a context of its own."""
         try:
-            from tocsin.client import substitute  # only this kind of worker needs these dependencies
-            from tocsin_tasks import start_checks
+            from tocsin_tasks import start_checks  # only this kind of worker needs its dependencies
 
             variables.overrides.set(_as_variables(self._settings))
-            settings = load(**self._settings)
-            if substitute.current is not None:
-                with substitute.current.worker(self._catalog, host):
-                    self._is_simulated = True
-                    self._ready.set_result(None)
-                    self._stop_requested.wait()
-            else:
-                self._catalog.apply_to_context()
-                app = make_app(settings, self._tiers, catalog=self._catalog)
-                app.host = host
-                start_checks.check(app)
-                if self._serve(app):
-                    raise WorkerError("the worker has failed; its log has the cause")
+            self._catalog.apply_to_context()
+            app = make_app(load(**self._settings), self._tiers, catalog=self._catalog)
+            app.host = host
+            start_checks.check(app)
+            if self._serve(app):
+                raise WorkerError("the worker has failed; its log has the cause")
         except InvalidError as error:
             ended.set_exception(WorkerError(str(error)))
         except BaseException as error:

@@ -34,7 +34,7 @@ from tocsin.workflows.host import Host
 from tocsin.workflows.requests import update_ids
 from tocsin.workflows.requests.start_advice import other_function
 from tocsin.workflows.requests.start_request import MessageBody, StartBody, UpdateBody, job_of
-from tocsin.workflows.simulator import django_thread, program_loop
+from tocsin.workflows.simulator import callers, django_thread
 from tocsin.workflows.simulator.simulated_run import SimulatedRun
 from tocsin.workflows.simulator.simulation import Simulation, cancellation
 from tocsin.workflows.team_code.checks import UnsafeWorkflowError, check
@@ -48,13 +48,14 @@ class Server:
 
     def __init__(self, now: datetime, stand_ins: dict[str, Callable[..., Any]], catalog: Catalog) -> None:
         self.stand_ins, self.simulation = stand_ins, Simulation(now, stand_ins, catalog=catalog)
-        self._numbers = count(1)
+        self._numbers, self._callers = count(1), self.simulation.callers
         self._outbox: list[tuple[DjangoDatabase, Callable[[], None]]] = []
 
     def close(self) -> None:
         """Terminate all workflows."""
         self._outbox.clear()
-        self.simulation.close()
+        with self._callers.inside():
+            self.simulation.close()
 
     @contextmanager
     def worker(self, catalog: Catalog, host: Host) -> Iterator[None]:
@@ -64,10 +65,11 @@ class Server:
             yield
         finally:
             self.simulation.workers.remove((catalog, host))
+            host.cancel_calls()
 
     async def call_async(self, function: Callable[[], R]) -> R:
         """Call a function of this server for async code, whose loop runs the async activities meanwhile."""
-        return await program_loop.in_thread(function)
+        return await callers.in_thread(function)
 
     # Requests
 
@@ -76,7 +78,8 @@ class Server:
         self.send_outbox()
         try:
             document = json_body.loads(json.dumps(body or {}, allow_nan=False).encode())
-            return httpx.Response(200, json=self._route(method, path, document, query))
+            with self._callers.inside():
+                return httpx.Response(200, json=self._route(method, path, document, query))
         except InvalidError as error:
             errors = [problem.as_dict() for problem in error.problems]
             detail = f"{len(errors)} invalid field{'' if len(errors) == 1 else 's'}."
@@ -196,7 +199,7 @@ class Server:
         self.advance(
             None if timeout is None else timedelta(seconds=timeout), lambda: bool(run.end) or is_ready()
         )
-        if timeout is None and not (run.end or is_ready()):
+        if timeout is None and not (run.end or is_ready() or callers.is_cancelled()):
             name = run.innermost_awaited().workflow_id
             raise AssertionError(f"workflow {name} waits forever: send the signal that it needs")
 
@@ -207,7 +210,8 @@ class Server:
             self.send_outbox()
             return is_over()
 
-        self.simulation.advance(None if limit is None else self.simulation.now + limit, send_and_check)
+        with self._callers.inside():
+            self.simulation.advance(None if limit is None else self.simulation.now + limit, send_and_check)
 
     # Starts in transactions
 
@@ -222,7 +226,8 @@ class Server:
     def send_outbox(self) -> None:
         """Send the starts whose transactions have ended. After a rollback there is no row to send."""
         if self._outbox:
-            django_thread.call(self._send_committed)
+            with self._callers.outside():
+                django_thread.call(self._send_committed)
 
     def _send_committed(self) -> None:
         starts, self._outbox = self._outbox, []

@@ -38,6 +38,7 @@ from tocsin.workflows import registry as _registry
 from tocsin.workflows.children import ChildHandle
 from tocsin.workflows.errors import OutsideError, PermanentError
 from tocsin.workflows.event_loop.loop import Wrapper
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.keywords import WorkflowKeywords
 from tocsin.workflows.options import (
@@ -55,7 +56,6 @@ from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
 from tocsin.workflows.registry import find as find
 from tocsin.workflows.registry import made_by_workflows
 from tocsin.workflows.values import data
-from tocsin.workflows.values.payload import Payload
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")

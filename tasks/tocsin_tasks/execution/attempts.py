@@ -23,7 +23,7 @@ from tocsin.model.tasks.polling import LAST_POLL_SECONDS, POLL_SECONDS
 from tocsin.model.tasks.task_kinds import ACTIVITY
 from tocsin.store.attempts.records import Claimed, Result
 from tocsin.store.secrets.reading import NO_SECRETS, Secrets
-from tocsin.workflows.values.payload import Payload
+from tocsin.workflows.history.payload import Payload
 from tocsin_tasks.execution.admission import Admission, Slot
 
 logger = logging.getLogger(__name__)

@@ -53,12 +53,12 @@ from tocsin.workflows.errors import (
     traceback_of,
 )
 from tocsin.workflows.history.events import json_size
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import chapter_rules, rules_of_activity
 from tocsin.workflows.host import Host, is_async
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
 from tocsin.workflows.values.json_text import output_json
-from tocsin.workflows.values.payload import Payload
 from tocsin_tasks.execution import metrics
 from tocsin_tasks.execution.attempts import Attempt, Stop
 from tocsin_tasks.execution.outcome import (

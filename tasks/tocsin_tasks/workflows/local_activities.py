@@ -32,7 +32,7 @@ from tocsin.store.workflows.workflow_tasks import ChildRun
 from tocsin.workflows.engine.decisions import Decisions
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Event, Kind, gives_up
-from tocsin.workflows.values.payload import Payload
+from tocsin.workflows.history.payload import Payload
 from tocsin_tasks.execution.admission import Slot
 from tocsin_tasks.execution.attempts import Attempt, Stop, lease_seconds
 from tocsin_tasks.execution.slot_group import SlotGroup

@@ -56,12 +56,12 @@ from tocsin.workflows.errors import (
 from tocsin.workflows.event_loop.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
 from tocsin.workflows.history.event_data import EventData, Outcome, from_json
 from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind, json_size, without
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import CURRENT_RULES, UNRECORDED_VALUE_LIMIT
 from tocsin.workflows.options import ActivityOptions, WorkflowOptions
 from tocsin.workflows.values import data
 from tocsin.workflows.values.added_fields import RecordClasses
 from tocsin.workflows.values.contents import Contents
-from tocsin.workflows.values.payload import Payload
 from tocsin.workflows.values.plain_json import observer
 
 log = logging.getLogger(__name__)

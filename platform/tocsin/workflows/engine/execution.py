@@ -65,9 +65,9 @@ from tocsin.workflows.history.events import (
     Kind,
     without,
 )
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import CURRENT_RULES, Rules, chapter_rules, rules_of_chapter
 from tocsin.workflows.values import data
-from tocsin.workflows.values.payload import Payload
 from tocsin.workflows.values.signatures import signature_of
 
 log = logging.getLogger(__name__)

@@ -8,18 +8,38 @@ can only keep the copy from reaching a call, which stops the repair needlessly.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from datetime import datetime
+from typing import Any, Protocol
 
 from tocsin.workflows.engine.answers import Answers
-from tocsin.workflows.engine.earlier_calls import Call
-from tocsin.workflows.engine.repetitions import Forecast
+from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls
+from tocsin.workflows.engine.readings import Readings
+from tocsin.workflows.engine.repetitions import Forecast, RepetitionGuard
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import ENDS_OF_REQUESTS, REQUESTS, Event, Kind
 
-if TYPE_CHECKING:
-    from tocsin.workflows.engine.execution import Execution
-
 MAX_IDLE_ROUNDS = 1000  # in which the code makes no earlier call
+
+
+class Copy(Protocol):
+    """Execution that runs ahead; see `Execution`."""
+
+    chapter: int
+    ended: bool
+    earlier_calls: EarlierCalls
+    guard: RepetitionGuard
+    readings: Readings
+
+    @property
+    def now(self) -> datetime: ...
+    @property
+    def wakes_at(self) -> datetime | None: ...
+    @property
+    def pending(self) -> list[Event]: ...
+    def due(self, now: datetime) -> list[Event]: ...
+    def replay(self, history: Iterable[Event], *, open_end: bool = False) -> None: ...
+    def continue_in(self, mode: Answers) -> None: ...
+    def answer(self, inputs: Sequence[Event]) -> list[Event]: ...
 
 
 class Rehearsing(Answers):
@@ -37,7 +57,7 @@ class Rehearsing(Answers):
         return {"value": None}
 
 
-def rehearse(copy: Execution, history: Sequence[Event]) -> Forecast:
+def rehearse(copy: Copy, history: Sequence[Event]) -> Forecast:
     """Replay the history of a chapter in a new execution, and let it run ahead. Raises DeterminismError."""
     copy.replay(history, open_end=True)
     calls, chapter = copy.earlier_calls, copy.chapter
@@ -54,7 +74,7 @@ def rehearse(copy: Execution, history: Sequence[Event]) -> Forecast:
     return forecast
 
 
-def _next_inputs(copy: Execution, results: Mapping[str, Any]) -> list[Event]:
+def _next_inputs(copy: Copy, results: Mapping[str, Any]) -> list[Event]:
     if requests := copy.pending:
         return [
             Event(

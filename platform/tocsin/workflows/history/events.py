@@ -22,7 +22,7 @@ import msgspec
 
 from tocsin.json_body import VALUE_LIMIT
 from tocsin.workflows.history.event_data import EventData, from_json
-from tocsin.workflows.values.payload import Payload
+from tocsin.workflows.history.payload import Payload
 
 Fields = TypeVar("Fields", bound=Mapping[str, Any])
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
@@ -9,7 +10,6 @@ from typing import Any, TypeVar
 
 from tocsin.transactions import outer_atomic_blocks
 from tocsin.workflows.hooks import Scope
-from tocsin.workflows.simulator.program_loop import has_async_caller
 from tocsin.workflows.team_code.loading import uses_django
 
 R = TypeVar("R")
@@ -17,7 +17,7 @@ R = TypeVar("R")
 
 def call(function: Callable[[], R]) -> R:
     """Call a function in the thread that executes the caller's queries; without Django, in this thread."""
-    if not (uses_django() and has_async_caller()):
+    if not (uses_django() and has_running_loop()):
         return function()
     from asgiref.sync import AsyncToSync, SyncToAsync
 
@@ -27,6 +27,15 @@ def call(function: Callable[[], R]) -> R:
         return result
     context = copy_context()
     return SyncToAsync.single_thread_executor.submit(lambda: context.run(_call_and_close, function)).result()
+
+
+def has_running_loop() -> bool:
+    """Return whether this thread is running an event loop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _call_and_close(function: Callable[[], R]) -> R:

@@ -29,7 +29,7 @@ from tocsin.workflows.history.events import GIVEN_UP, PARENT_ENDED, REQUESTS, ST
 from tocsin.workflows.host import Host
 from tocsin.workflows.options import StartOptions
 from tocsin.workflows.requests import id_rules
-from tocsin.workflows.simulator import stand_ins
+from tocsin.workflows.simulator import callers, stand_ins
 from tocsin.workflows.simulator.simulated_run import Emitted, SimulatedRun
 from tocsin.workflows.values import data
 
@@ -50,6 +50,7 @@ class Simulation:
         self.catalog = catalog or Catalog()
         self.now, self._stand_ins, self._order = now, replacements, order
         self.workers: list[tuple[Catalog, Host]] = []  # that the program under test has started
+        self.callers = callers.Callers()
         self.runs: list[SimulatedRun] = []
         self._by_id: dict[str, SimulatedRun] = {}  # by run ID, and the newest one by workflow ID
         self._replaced: set[str] = set()  # run IDs of the children that have a stand-in
@@ -187,8 +188,9 @@ class Simulation:
     def _forward(self, workflow_id: str, kind: Kind, values: dict[str, Any]) -> bool:
         """Send a message of a workflow; return False if the receiver is unknown. A stand-in ignores messages."""
         try:
-            if workflow_id not in self._replaced:
-                self.send(self.find(workflow_id), Event(kind=kind, at=self.now, data=from_json(values)))
+            with self.callers.inside():
+                if workflow_id not in self._replaced:
+                    self.send(self.find(workflow_id), Event(kind=kind, at=self.now, data=from_json(values)))
         except NotFoundError:
             return False
         except ConflictError as error:
@@ -207,8 +209,12 @@ class Simulation:
         With `keeps_time`, the clock stays at the last step.
         """
         steps: Counter[SimulatedRun] = Counter()
-        while not is_over():
-            if (run := self._next_run(until)) is None:
+        while not (is_over() or callers.is_cancelled()):
+            run = self._next_run(self.now)
+            # No time passes while an activity runs.
+            if run is None and (until is None or until > self.now) and self.callers.wait_for_other_caller():
+                continue
+            if (run := run or self._next_run(until)) is None:
                 self.now = self.now if keeps_time or until is None else max(self.now, until)
                 return
             steps[run] += 1
@@ -362,9 +368,11 @@ class Simulation:
             if stand_in is None and catalog.is_listed and "task" not in request.data:
                 stand_in = catalog.activity(name).function  # raises where the worker would be stuck
             kind, context = Kind.ACTIVITY_ENDED, self._context(run, request)
-            took, outcome = stand_ins.execute(request.with_arguments(), stand_in, context, host)
+            with self.callers.outside():
+                took, outcome = stand_ins.execute(request.with_arguments(), stand_in, context, host)
         elif stand_in is not None and request.seq not in run.children:
-            kind, (took, outcome) = Kind.CHILD_ENDED, stand_ins.execute_child(request, stand_in)
+            with self.callers.outside():
+                kind, (took, outcome) = Kind.CHILD_ENDED, stand_ins.execute_child(request, stand_in)
         else:
             if request.seq in run.children and (child := run.children[request.seq][1]).parent is run:
                 self._release(child)

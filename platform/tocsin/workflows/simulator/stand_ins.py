@@ -37,11 +37,11 @@ from tocsin.workflows.definitions import (
 )
 from tocsin.workflows.errors import PermanentError, describe, is_permanent, log_activity_failure
 from tocsin.workflows.history.events import Event
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.host import Host
-from tocsin.workflows.simulator import celery_stand_in, django_thread, program_loop
+from tocsin.workflows.simulator import callers, celery_stand_in, django_thread
 from tocsin.workflows.team_code.loading import uses_django
 from tocsin.workflows.values import data
-from tocsin.workflows.values.payload import Payload
 
 logger = logging.getLogger(__name__)
 MAX_SIMULATED_ATTEMPTS = 1000
@@ -119,8 +119,7 @@ def execute(
             try:
                 info = replace(context.info, attempt=attempt, details=data.fresh(beats[-1]))
                 of_attempt = replace(context, info=info, step_prefix=step_prefix, step_names=set())
-                with program_loop.blocking():
-                    result = django_thread.call(partial(_call, request, stand_in, of_attempt, host))
+                result = django_thread.call(partial(_call, request, stand_in, of_attempt, host))
                 return total + duration, {"result": result}
             except Exception as exception:
                 if attempt <= _LOGGED_ATTEMPTS:
@@ -191,7 +190,8 @@ def _call(
     )
     if stand_in is None and activity.needs_object:
         raise PermanentError(
-            f"pass its object to the test: activities=[{activity.function.__qualname__.split('.')[-2]}(…)]"
+            f"pass its object to the test: activities=[{activity.function.__qualname__.split('.')[-2]}(…)], or "
+            "wait for the workflow while its Worker runs"
         )
     function = stand_in or activity.function
 
@@ -200,7 +200,7 @@ def _call(
             host.apply_context()
         running.set(context)
         inner = _surrounded(function, lambda: hooks.entered(context.info))
-        return await activity.execute(request.data, program_loop.placed(function, inner, host))
+        return await activity.execute(request.data, callers.placed(function, inner, host))
 
     return _complete(execute_in_context())
 
@@ -215,7 +215,7 @@ def _complete(work: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine to its end, in a thread if the test is async, since its loop cannot run another coroutine."""
     if uses_django():
         return django_thread.complete(work)
-    if asyncio._get_running_loop() is None:
+    if not django_thread.has_running_loop():
         return asyncio.run(work)
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(copy_context().run, asyncio.run, work).result()

@@ -154,6 +154,8 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
     if received_shape is None or received_shape.cls is not shape.cls:
         return f" is a {type(sent).__name__}, but would arrive as a {type(received).__name__}"
     if shape.kind == "scalar":
+        if name := _changed_attribute(sent, received):
+            return f".{name} would not arrive, because only the value of a {type(sent).__name__} is stored"
         if zoned_times.is_time(sent):
             sent, received = zoned_times.to_text(sent, is_public), zoned_times.to_text(received, is_public)
         return (
@@ -170,6 +172,16 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
     for index, (part, received_part) in enumerate(zip(sent, received, strict=False)):
         if change := difference(part, received_part, shape.part(index), is_public):
             return f"[{index}]{change}"
+    return None
+
+
+def _changed_attribute(sent: Any, received: Any) -> str | None:
+    """Return an attribute of a subclass of `str`, `int` or `float` that its constructor does not restore."""
+    if not (isinstance(sent, str | int | float) and chapter_rules.get().reads_own_types):
+        return None
+    for name, part in getattr(sent, "__dict__", {}).items():
+        if not (hasattr(received, name) and is_equal(part, getattr(received, name))):
+            return str(name)
     return None
 
 

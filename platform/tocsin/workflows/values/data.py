@@ -19,13 +19,13 @@ from pydantic import PydanticUserError, ValidationError
 
 from tocsin.model.parameters import TYPED as TYPED
 from tocsin.workflows.errors import NotJsonError
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import CURRENT_RULES, chapter_rules
 from tocsin.workflows.values import tagged_form
 from tocsin.workflows.values.declared import declared_by
 from tocsin.workflows.values.decoding import decode, decode_result, for_receiver, invalid, is_of_plain_type
 from tocsin.workflows.values.encoding import NO_COPY, Encoded, encode
 from tocsin.workflows.values.json_text import encode_json
-from tocsin.workflows.values.payload import Payload
 from tocsin.workflows.values.plain_json import field_values, is_simple, objects_in
 from tocsin.workflows.values.plain_json import fresh as fresh
 from tocsin.workflows.values.plain_json import quoted as quoted

@@ -15,8 +15,8 @@ from typing import Any
 
 from tocsin.model.tasks.task_kinds import TASK_KINDS, kinds_that
 from tocsin.workflows.history.events import json_size
+from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.values.json_text import LARGE_BYTES, decode_json, encode_json
-from tocsin.workflows.values.payload import Payload
 
 EXACT = "exact"
 OMITTED = "tocsin/omitted"  # key of the placeholder for a large value that was not read

@@ -183,6 +183,19 @@ def test_own_type_arrives(annotation, value):
         assert [tuple(map(type, pair)) for pair in received.items()] == [(OrderId, Cents)]
 
 
+class Phrase(str):
+    def __new__(cls, text, language="en"):
+        phrase = super().__new__(cls, text)
+        phrase.language = language
+        return phrase
+
+
+def test_subclass_of_str_is_refused_if_it_would_lose_an_attribute():
+    assert sent(Phrase, Phrase("no")).language == "en"
+    with pytest.raises(NotJsonError, match="language would not arrive"):
+        sent(list[Phrase], [Phrase("nein", "de")])
+
+
 calls = []
 
 
