@@ -19,6 +19,7 @@ from tocsin.runtime.cancellation import cancel_tasks
 from tocsin.store.runs.output import Output
 from tocsin.workflows.catalog import Catalog
 from tocsin.workflows.definitions import caller
+from tocsin.workflows.host import Host
 from tocsin_tasks import runners
 from tocsin_tasks.execution import claimer, dispatcher, finisher
 from tocsin_tasks.execution.attempts import Stop
@@ -86,6 +87,10 @@ def change_results(monkeypatch, fields_of):
         "conclude",
         lambda claim, *args, **options: replace(conclude(claim, *args, **options), **fields_of(claim)),
     )
+
+
+async def _host():
+    return Host()
 
 
 def subject_of(claim):
@@ -165,7 +170,7 @@ class DrivenWorker(AttemptObserver):
             catalog=Catalog([simulated, fanned], [self.targets, echo]),
         )  # fmt: skip
         loop = self._runner.get_loop()
-        self._groups = runners.slot_groups(self._context, None, None, loop)
+        self._groups = runners.slot_groups(self._context, None, None, self._runner.run(_host()))
         by_kind = self._groups[""].dispatcher.runners
         self._real_runners = list(by_kind.values())
         by_kind |= dict.fromkeys(TASK_KINDS, self.targets) | {
