@@ -94,16 +94,16 @@ def test_results_that_exceed_one_read_of_the_inbox_all_arrive(incidents):
 
 @pytest.mark.slow
 @pytest.mark.layouts("command")  # of an earlier release
-def test_worker_of_release_0_5_reads_large_starts_histories_and_steps(incidents):
-    worker = incidents.worker(**BULKY)
+def test_large_starts_histories_and_steps_pass_between_this_release_and_the_previous_one(incidents):
+    path = os.pathsep.join([previous.unpack()["PYTHONPATH"], str(APPS)])
+    worker = incidents.worker(**BULKY, PYTHONPATH=path)
+    assert is_same(incidents.outcome(start(incidents, "inner", ROWS)), ROWS)
     begun = start(incidents, "elsewhere", ROWS)
     incidents.wait_for(begun)
     worker.terminate()
-    unbegun = start(incidents, "inner", ROWS)
-    path = os.pathsep.join([previous.unpack("7b7bb463")["PYTHONPATH"], str(APPS)])
-    incidents.worker(**BULKY, PYTHONPATH=path, TOCSIN_POOLS="default,far")
+    incidents.worker(**BULKY)
+    incidents.worker(**BULKY, PYTHONPATH=path, TOCSIN_POOLS="far")
     assert is_same(incidents.outcome(begun), ROWS)
-    assert is_same(incidents.outcome(unbegun), ROWS)
 
 
 def test_hundreds_of_async_activities_wait_at_the_same_time(incidents):
