@@ -21,7 +21,7 @@ FOREIGN = (
     "⏎", "Tocsin-Callback-Url", "archive_timeout", "transaction that creates the run", "─ ", "durable(",
 )  # fmt: skip
 # The product joins these lines from several strings.
-COMPOSED = ("Waiting for a free slot", "runs of tier batch", "is needed for")
+COMPOSED = ("Waiting for a free slot", "runs of tier batch", "is needed for", "the repair stopped before")
 
 
 def quoted_phrases(page: str) -> Iterator[str]:

@@ -34,6 +34,7 @@ from tocsin_api.routes.waits import WaitsQuery
 from tocsin_api.routes.workflows.releases import HistoriesQuery
 from tocsin_api.routes.workflows.workflow_actions import HistoryQuery
 from tocsin_api.routes.workflows.workflow_list import CountQuery, WorkflowQuery
+from tocsin_api.routes.workflows.workflow_resets import RepairQuery
 from tocsin_api.routes.workflows.workflow_stream import ItemQuery, PositionQuery
 from tocsin_api.routes.workflows.workflow_timeline import TimelineQuery
 
@@ -61,6 +62,7 @@ REFUSED = [
     (RunQuery, "origin=cron", "origin=manual"),
     (WorkflowQuery, "status=done", "status=succeeded"),
     (HistoryQuery, "after=-1", None),
+    (RepairQuery, "repeat_failed=true", "repeatFailed=true"),
     (HistoriesQuery, "limit=0", "limit=1"),
     (TeamsQuery, "partial=maybe", "partial=true"),
     (DelayedQuery, "status=canceled", "status=cancelled"),

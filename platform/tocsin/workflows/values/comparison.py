@@ -177,7 +177,8 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
 
 def _changed_attribute(sent: Any, received: Any) -> str | None:
     """Return an attribute of a subclass of `str`, `int` or `float` that its constructor does not restore."""
-    if not (isinstance(sent, str | int | float) and chapter_rules.get().reads_own_types):
+    is_restored = isinstance(sent, str | int | float) and type(received) is type(sent)
+    if not (is_restored and chapter_rules.get().reads_own_types):
         return None
     for name, part in getattr(sent, "__dict__", {}).items():
         if not (hasattr(received, name) and is_equal(part, getattr(received, name))):
