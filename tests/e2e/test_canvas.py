@@ -147,6 +147,19 @@ def test_large_chord_starts_in_batches_and_can_be_repaired(shop):
 
 
 @pytest.mark.slow
+def test_chord_whose_last_member_has_succeeded_can_be_repaired(shop):
+    shop.worker(**APP)
+    echo = shop.tasks["echo"].s(case="late")
+    header = [shop.tasks["fragile"].s(0, case="fragile"), echo.clone((1,)).set(countdown=2)]
+    run = shop.start(chord(header, echo.clone(), app=shop.app), max_attempts=1)
+    assert run.wait(PATIENCE).status == "failed"
+    shop.app.store.set("fragile-fixed", 1)
+    repaired = shop.platform.client.post(f"/workflows/{run.run_id}/reset", json={}).raise_for_status().json()
+    assert shop.client.workflow(repaired["runId"]).result(PATIENCE) == [0, 1]
+    assert shop.counts("fragile", "late") == [2, 2]
+
+
+@pytest.mark.slow
 def test_cancellation_revokes_the_tasks_that_have_not_begun(shop):
     shop.worker(**APP)
     members = [shop.tasks["echo"].s(case="cancelled").set(queue="later") for _ in range(3)]

@@ -23,6 +23,7 @@ from itertools import chain
 from typing import Any
 
 from tocsin.clock import to_micros
+from tocsin.model.tasks.celery_task import CHORD_TASK, FAILURE_TASK
 from tocsin.workflows.engine.identity import hash_of, sorted_json
 from tocsin.workflows.engine.readings import Readings, micros_of, split_readings
 from tocsin.workflows.history.events import Kind, without
@@ -32,6 +33,8 @@ Call = dict[str, Any]
 OUTCOME = ("result", "error", "reason", "details", "type", "repeatable")
 # Values of `mayRepeat`: the operator has named the function, or has asked for the failed calls.
 ALWAYS, IF_REPEATABLE = "always", "if_repeatable"
+# These pass the outcomes of a canvas's tasks on, so new outcomes must run them again. The tasks are guarded.
+_CANVAS_STEPS = (CHORD_TASK, FAILURE_TASK)
 
 _cached_json = lru_cache(maxsize=1000)(sorted_json)
 
@@ -101,7 +104,7 @@ class EarlierCalls:
             self._calls[run_id] = call
             self._by_function[_function(call["kind"], call)][run_id] = call
             self._by_signature[call_signature(call["kind"], call)].append(call)
-            if has_effect(call) and call.get("mayRepeat") != ALWAYS:
+            if has_effect(call) and call.get("mayRepeat") != ALWAYS and call["name"] not in _CANVAS_STEPS:
                 self._protected[_protection(call)][run_id] = call
 
     def __len__(self) -> int:
