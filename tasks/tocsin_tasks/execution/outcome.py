@@ -196,7 +196,10 @@ def conclude(claimed: Claimed, outcome: Outcome, took: float = 0.0) -> Result:
             end = workflow_task.end
             error = end.data.get("error") if end else workflow_task.error
             ending = Ending(end.kind) if end else Ending.SLEEP
-            return result(ending=ending, error=error and error[:ERROR_CHARS], workflow_task=workflow_task)
+            # The engine's own messages end with the command that continues, so they stay whole.
+            if error and not (end and end.data.get("cut")):
+                error = error[:ERROR_CHARS]
+            return result(ending=ending, error=error, workflow_task=workflow_task)
 
 
 def within_total(claimed: Claimed) -> Claimed:

@@ -53,6 +53,12 @@ def test_stop_shows_both_calls_and_the_command_that_continues(incidents):
     assert incidents.ledger("order 7").lines() == ["receipt1", "receipt0,receipt1"]
 
 
+def test_stop_with_long_arguments_keeps_its_whole_command(incidents):
+    incidents.worker(**APP)
+    fail(incidents, tag := "order-" + "7" * 150, "summary")
+    assert repair(incidents, tag).endswith(f"tocsin workflow reset {tag} --repeat {SEND}")
+
+
 def test_call_with_one_attempt_runs_again_only_by_its_name(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "summary")
