@@ -216,6 +216,15 @@ def _reset_config_logger() -> None:
     logging.getLogger("tocsin.config").setLevel(logging.NOTSET)
 
 
+@pytest.fixture(autouse=True)
+def _hide_django(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Hide the Django project that an earlier test has set up in this process, because it changes how activities run."""
+    with pytest.MonkeyPatch.context() as patch:
+        if "django.apps" in sys.modules and "site_database" not in request.fixturenames:
+            patch.setattr(sys.modules["django.apps"].apps, "ready", False)
+        yield
+
+
 @pytest.fixture
 def search_seed() -> int:
     """Return the first seed of a random test: a new one in `make search`, and otherwise always the same."""
