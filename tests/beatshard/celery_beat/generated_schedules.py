@@ -26,6 +26,10 @@ _LIVE_RUNS = """
 SELECT FROM runs r JOIN jobs j USING (partition_id, job_id)
 WHERE j.name = ANY(%s) AND r.scheduled_at <= to_timestamp(%s) AND r.finished_at IS NULL
 """
+_UNUSUAL_RUNS = """
+SELECT j.name, extract(epoch FROM r.scheduled_at)::bigint, r.status, r.attempt, r.reason, r.error
+FROM runs r JOIN jobs j USING (partition_id, job_id) WHERE r.status <> 'succeeded' ORDER BY r.scheduled_at LIMIT 200
+"""
 
 
 class Schedule:
@@ -37,6 +41,9 @@ class Schedule:
         count, self.period = (500, 8) if "kill" in self.faults else (30, 2)
         self.kinds = ["plain"] * count
         self.kinds += random.sample(BAD_KINDS, random.choice((0, 2, len(BAD_KINDS))))
+        if len(self.kinds) > count:
+            # Each refused message costs a new connection, which takes a loaded machine a third of a second.
+            self.period = 8
         self.kinds += random.choice(([], [], [random.choice(SLOW_KINDS)]))
         self.kinds += ["singleton"] * (random.random() < 0.6 and "kill" not in self.faults)
         random.shuffle(self.kinds)
@@ -70,6 +77,10 @@ class Trial:
                 self._read_until(lambda: not self._lacks_tasks(first, last) and self._is_recorded(last))
                 assert self._beat.terminate() == 0
                 self._read(1)
+            except AssertionError as error:
+                runs = self._platform.database.execute(_UNUSUAL_RUNS).fetchall()
+                error.add_note("\n".join([*map(str, runs), self._beat.text()]))
+                raise
             finally:
                 self._beat.kill()
         return self._judge()
