@@ -72,10 +72,11 @@ def index(call: Call) -> ApiResponse:
         waiting_runs = Counter(
             run.team for run in waiting.of_shard(driver(conn), partitions or range(PARTITIONS))
         )
-        failed = teams.failures(driver(conn), partitions or range(PARTITIONS))
+        failed, has_all_failures = teams.failures(driver(conn), partitions or range(PARTITIONS))
         workflows = teams.stuck_workflows(driver(conn), partitions or range(PARTITIONS), served)
         is_complete = (
-            max(failed.total(), workflows.total()) < teams.MAX_COUNTED_RUNS
+            has_all_failures
+            and workflows.total() < teams.MAX_COUNTED_RUNS
             and delayed.total() < summary.MAX_COUNTED_RUNS
             and waiting_runs.total() < waiting.MAX_COUNTED_RUNS
             and stuck.reads_all_queued_runs(driver(conn))

@@ -39,7 +39,7 @@ pools:
     min: 2
     max: 10
     # Concurrent runs of one worker.
-    slots: 500
+    slots: 2000
     # Time that runs have to finish when their worker stops; longer than the longest job of the pool.
     drainSeconds: 300
     # Memory request and limit, such as 1Gi.

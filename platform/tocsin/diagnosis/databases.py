@@ -267,9 +267,12 @@ def held(part: Part) -> Iterator[Finding]:
 
 def dead_runs(part: Part) -> Iterator[Finding]:
     """Check for permanently failed runs that have not been redriven or discarded."""
-    if counts := teams.failures(part.conn, part.settings.shards.partitions_of(part.shard)):
+    counts, is_complete = teams.failures(part.conn, part.settings.shards.partitions_of(part.shard))
+    if counts:
         named = ", ".join(f"{count} of team {team}" for team, count in counts.most_common(10))
-        runs = f"{counted(counts.total(), 'run')} of shard {part.shard.name}"
+        runs = (
+            f"{'' if is_complete else 'at least '}{counted(counts.total(), 'run')} of shard {part.shard.name}"
+        )
         yield finding("dead_runs", f"{runs} failed permanently: {named}")
 
 

@@ -8,7 +8,7 @@ from tests.support.node_and_worker import MINUTE
 from tests.support.simulated_workflows import Workflows, activity
 from tocsin.config.settings import Settings
 from tocsin.ids import PARTITIONS
-from tocsin.store.cluster import state
+from tocsin.store.cluster import state, teams
 
 
 def test_each_team_has_its_failed_stuck_and_delayed_work(api: Api, settings: Settings) -> None:
@@ -46,3 +46,13 @@ def test_each_team_has_its_failed_stuck_and_delayed_work(api: Api, settings: Set
     shard = state.read_shard(api.db, range(PARTITIONS), 1)
     assert (shard.failures, shard.stuck_workflows) == ({OTHER_TEAM: 1}, {OTHER_TEAM: 2})
     assert shard.teams == ["default", OTHER_TEAM]
+
+
+def test_failures_of_too_many_jobs_are_a_lower_bound_except_in_the_metrics(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr(teams, "MAX_COUNTED_JOBS", 2)
+    world = Workflows(api)
+    for name in ("first", "second", "third"):
+        world.fail(world.start(name))
+    page = api.http.get("/teams").json()
+    assert (page["items"][0]["failed"], page["complete"]) == (2, False)
+    assert state.read_shard(api.db, range(PARTITIONS), 1).failures == {"default": 3}

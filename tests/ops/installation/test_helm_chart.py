@@ -464,12 +464,19 @@ def test_real_activity_scales_its_own_pool_from_zero(
             "/jobs", json={"name": "train", "task": {"workflow": {"name": "shop.train"}}}
         )
         run = platform.trigger(job.json()["jobId"])
-        wait_for_sizes(4, 0)  # one of 140 slots for workflows counts as four of the 500 slots
+        wait_for_sizes(15, 0)  # one of 140 slots for workflows counts as 15 of the 2,000 slots
         platform.worker(**code)
-        wait_for_sizes(0, 4)  # the waiting workflow needs no slot
+        wait_for_sizes(0, 15)  # the waiting workflow needs no slot
         platform.worker(TOCSIN_POOLS="gpu", **code)
         assert platform.wait_for_end(run)["status"] == "succeeded"
         wait_for_sizes(0, 0)
+
+
+def test_pools_have_the_slots_of_any_other_worker() -> None:
+    objects = render(REQUIRED, "--set=pools.jobs.min=1")
+    for pool in ("default", "jobs"):
+        slots = _env(_pod(objects, "Deployment", f"tocsin-worker-{pool}"))["TOCSIN_WORKER_SLOTS"]
+        assert int(slots) == Settings.model_fields["worker_slots"].default
 
 
 def test_only_pools_with_namespaces_get_a_service_account() -> None:
@@ -501,4 +508,4 @@ def test_cron_trigger_of_the_manual_also_counts_with_several_databases(tmp_path:
     ]["spec"]
     metadata = {"timezone": "Etc/UTC", "start": "55 * * * *", "end": "5 * * * *", "desiredReplicas": "8"}
     assert scaler["triggers"][-1] == {"type": "cron", "name": "cron", "metadata": metadata}
-    assert scaler["advanced"]["scalingModifiers"]["formula"] == "max(shard0 + shard1, cron * 400)"
+    assert scaler["advanced"]["scalingModifiers"]["formula"] == "max(shard0 + shard1, cron * 1600)"

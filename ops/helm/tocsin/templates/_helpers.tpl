@@ -57,7 +57,7 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- define "tocsin.pools" -}}
 {{- range $pool, $values := .Values.pools }}
 {{ quote $pool }}:
-  {{- $defaults := dict "min" 2 "max" 10 "slots" 500 "drainSeconds" 300 "memory" "" "settings" dict }}
+  {{- $defaults := dict "min" 2 "max" 10 "slots" 2000 "drainSeconds" 300 "memory" "" "settings" dict }}
   {{- mergeOverwrite $defaults (deepCopy ($values | default dict)) | toYaml | nindent 2 }}
 {{- end }}
 {{- end }}

@@ -110,7 +110,7 @@ def read_shard(
         state.awaiting_permit = queue.waiting_runs(conn)
         state.teams = teams.names(conn)
         # Without a limit, because an alert watches the growth of the total.
-        state.failures = teams.failures(conn, partitions, limit=None)
+        state.failures = teams.failures(conn, partitions, is_limited=False).by_team
         state.stuck_workflows = teams.stuck_workflows(conn, partitions, served)
         for status, count, age in conn.execute(SHARD_COUNTS):
             state.delayed[status] = count

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
-from typing import Any
+from typing import Any, NamedTuple
 
 from psycopg import Connection
 
@@ -12,6 +12,7 @@ from tocsin.store.run_sql import stuck
 
 MAX_TEAMS = 1000  # further teams are listed only while they have a problem
 MAX_COUNTED_RUNS = 100_000
+MAX_COUNTED_JOBS = 5_000  # with failures; each costs a read of its row
 
 # Index: jobs_team, one probe for each team.
 _TEAMS = f"""
@@ -25,13 +26,21 @@ SELECT namespace FROM teams WHERE namespace IS NOT NULL LIMIT {MAX_TEAMS}
 """
 # Index: dead_runs_pkey, jobs_pkey. Cost: one index entry per run, and one row per job.
 _FAILURES = """
-SELECT j.namespace, sum(d.runs)::int8 FROM (
+SELECT j.namespace, j.deleted_at IS NULL, sum(d.runs)::int8, count(*) FROM (
     SELECT partition_id, job_id, count(*) AS runs FROM (
-        SELECT partition_id, job_id FROM dead_runs WHERE partition_id = ANY(%(partitions)s) LIMIT %(limit)s) d
-    GROUP BY 1, 2
+        SELECT partition_id, job_id FROM dead_runs WHERE partition_id = ANY(%(partitions)s)
+        ORDER BY 1, 2 LIMIT %(runs)s) d
+    GROUP BY 1, 2 LIMIT %(jobs)s
 ) d, LATERAL (SELECT * FROM jobs WHERE partition_id = d.partition_id AND job_id = d.job_id OFFSET 0) j
-WHERE j.deleted_at IS NULL GROUP BY 1
+GROUP BY 1, 2
 """
+
+
+class Failures(NamedTuple):
+    """Failed runs that were neither retried nor dismissed."""
+
+    by_team: Counter[str]
+    is_complete: bool
 
 
 def names(conn: Connection[Any]) -> list[str]:
@@ -39,12 +48,19 @@ def names(conn: Connection[Any]) -> list[str]:
     return [team for (team,) in conn.execute(_TEAMS.encode())]
 
 
-def failures(
-    conn: Connection[Any], partitions: Collection[int], limit: int | None = MAX_COUNTED_RUNS
-) -> Counter[str]:
-    """Count the failed runs that were neither retried nor dismissed, at most `limit` of all teams together."""
-    arguments = {"partitions": sorted(partitions), "limit": limit}
-    return Counter(dict(conn.execute(_FAILURES, arguments).fetchall()))
+def failures(conn: Connection[Any], partitions: Collection[int], *, is_limited: bool = True) -> Failures:
+    """Count the failures, by default up to MAX_COUNTED_RUNS and MAX_COUNTED_JOBS of all teams together."""
+    limits = {"runs": MAX_COUNTED_RUNS, "jobs": MAX_COUNTED_JOBS}
+    arguments = {"partitions": sorted(partitions), **(limits if is_limited else dict.fromkeys(limits))}
+    by_team: Counter[str] = Counter()
+    counted_runs = counted_jobs = 0
+    for team, has_job, runs, jobs in conn.execute(_FAILURES, arguments):
+        counted_runs += runs
+        counted_jobs += jobs
+        if has_job:
+            by_team[team] = runs
+    is_below_limits = counted_runs < MAX_COUNTED_RUNS and counted_jobs < MAX_COUNTED_JOBS
+    return Failures(by_team, is_below_limits or not is_limited)
 
 
 def stuck_workflows(
