@@ -88,13 +88,13 @@ class Finisher:
         return now < self._busy_until
 
     def _end_deferrals(self) -> None:
-        """Pass on the results that have waited long enough, or all of them after the backlog."""
-        limit = clock.monotonic() - DEFER_SECONDS if self._is_busy() else inf
-        while self._deferred and (self._deferred[0].ended_at or 0.0) <= limit:
-            self._ended.append(_with_deferral(self._deferred.popleft()))
-            self._added.set()
-        if self._deferred:
+        """Pass on all results as one batch, when the first has waited long enough or the backlog has ended."""
+        if self._is_busy() and clock.monotonic() - (self._deferred[0].ended_at or 0.0) < DEFER_SECONDS:
             asyncio.get_running_loop().call_later(_BACKLOG_CHECK_SECONDS, self._end_deferrals)
+            return
+        self._ended.extend(map(_with_deferral, self._deferred))
+        self._deferred.clear()
+        self._added.set()
 
     async def finish_forever(self) -> None:
         """Store results until cancelled."""
