@@ -60,6 +60,13 @@ CHAPTERS = {
         "is the first of one new node and one new worker. The CPU of a run is that of node, worker, PostgreSQL and RabbitMQ, "
         "including their idle work and the node's planning before the burst.",
     ),
+    "peak": (
+        "The peak",
+        "Of ten million jobs on two shards, 50,000 usual jobs are due in the same second, just after a checkpoint. ZooKeeper is the "
+        "coordinator, and the hosts count the calls. *Empty* has one node, one worker and only the jobs of the burst. *Narrow* adds the "
+        "other jobs, *wide* has three nodes and eight workers, and *crash* loses one of each during the burst. The figures named "
+        "*serial* are the time that a run takes of a resource that does one thing at a time.",
+    ),
     "spread": (
         "Runs one by one",
         "Jobs with the overlap policy `skip` are created through the REST API and are due every ten seconds, evenly spread. "

@@ -94,6 +94,14 @@ def job(shape: str, number: int, due: datetime, target: Target) -> dict[str, Any
     return document
 
 
+def settings_of(shape: str, target: Target) -> dict[str, str]:
+    """Return the settings that the jobs need."""
+    settings = {"TOCSIN_SECRET_KEY": "k" * 40, "SSL_CERT_FILE": str(target.directory / "certificate.pem")}
+    if shape == "usual":
+        settings["TOCSIN_SIGNING_KEY"] = "s" * 32
+    return settings
+
+
 def start_target(stack: ExitStack) -> Target:
     """Start the server that the jobs call."""
     directory = Path(stack.enter_context(TemporaryDirectory(prefix="tocsin-bench-")))
@@ -120,9 +128,7 @@ def measure(servers: stand.Stand, target: Target, shape: str, count: int, rate: 
 
     `rate`: jobs created per second, from which the due time follows; by default a sample's.
     """
-    settings = {"TOCSIN_SECRET_KEY": "k" * 40, "SSL_CERT_FILE": str(target.directory / "certificate.pem")}
-    if shape == "usual":
-        settings["TOCSIN_SIGNING_KEY"] = "s" * 32
+    settings = settings_of(shape, target)
     with ExitStack() as stack:
         installation = servers if servers.is_in_use else stand.new_database(stack, servers)
         url, pids = stand.tocsin(stack, installation, **settings)

@@ -1,13 +1,17 @@
 """Hosts that take time and sometimes fail, and record how late each run arrives.
 
-`witness.py CERTIFICATE KEY` prints the HTTP ports in one line, and the HTTPS ports in the next. `GET /count` returns
-the number of first attempts, and `GET /delays` returns their delays in seconds and forgets them.
+`witness.py CERTIFICATE KEY` prints the HTTP ports in one line, and the HTTPS ports in the next.
+
+- `GET /count` returns the number of first attempts. `GET /delays` returns their delays in seconds, and forgets them.
+- `GET /jobs` returns the number of jobs that were called. `GET /calls` returns the job, delay and status of every
+  call, and the number of connections, and forgets them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import asyncio.sslproto
+import itertools
 import json
 import random
 import re
@@ -24,7 +28,12 @@ FAILING = 0.01  # share of the first attempts that get a 503
 _LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
 _SCHEDULED_AT = re.compile(rb"(?i)\r\ntocsin-nominal-time: *([^\r]+)")
 _FIRST_ATTEMPT = re.compile(rb"(?i)\r\ntocsin-attempt: *1(\r|$)")
+_JOB = re.compile(rb"[A-Z]+ /tenants/(\d+)")
 _delays: list[float] = []
+_calls: list[tuple[int, float, int]] = []
+_jobs: set[int] = set()
+_connections: set[int] = set()
+_numbers = itertools.count()
 _random = random.Random(0)
 
 
@@ -33,6 +42,7 @@ class Witness(asyncio.Protocol):
 
     def connection_made(self, transport: Any) -> None:
         self._transport, self._buffer = transport, b""
+        self._number = next(_numbers)
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
@@ -46,15 +56,32 @@ class Witness(asyncio.Protocol):
         elif head.startswith(b"GET /delays"):
             self._respond(200, json.dumps(_delays).encode())
             _delays.clear()
-        elif b" /tenants/" in head and _FIRST_ATTEMPT.search(head) and (at := _SCHEDULED_AT.search(head)):
-            _delays.append(time.time() - datetime.fromisoformat(at[1].decode()).timestamp())
-            seconds = MEDIAN_SECONDS * _random.lognormvariate(0, 1)
-            status = 503 if _random.random() < FAILING else 200
-            asyncio.get_running_loop().call_later(seconds, self._respond, status)
+        elif head.startswith(b"GET /jobs"):
+            self._respond(200, b"%d" % len(_jobs))
+        elif head.startswith(b"GET /calls"):
+            self._respond(200, json.dumps({"calls": _calls, "connections": len(_connections)}).encode())
+            for records in (_calls, _jobs, _connections):
+                records.clear()
+        elif (job := _JOB.match(head)) and (at := _SCHEDULED_AT.search(head)):
+            delay = time.time() - datetime.fromisoformat(at[1].decode()).timestamp()
+            self._serve(int(job[1]), delay, is_first=bool(_FIRST_ATTEMPT.search(head)))
         else:
             self._respond(200)
 
+    def _serve(self, job: int, delay: float, *, is_first: bool) -> None:
+        seconds, status = 0.0, 200
+        if is_first:
+            _delays.append(delay)
+            seconds = MEDIAN_SECONDS * _random.lognormvariate(0, 1)
+            status = 503 if _random.random() < FAILING else 200
+        _calls.append((job, delay, status))
+        _jobs.add(job)
+        _connections.add(self._number)
+        asyncio.get_running_loop().call_later(seconds, self._respond, status)
+
     def _respond(self, status: int, body: bytes = b"ok") -> None:
+        if self._transport.is_closing():  # the worker was killed
+            return
         self._transport.write(b"HTTP/1.1 %d -\r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body))
 
 
