@@ -215,7 +215,6 @@ class HttpRunner(Runner):
                 response,
                 head_only=hop.method == "HEAD",
                 is_repeatable=_is_repeatable(attempt.claimed),
-                deadline=attempt.call_deadline,
                 opening=opening,
                 on_connected=attempt.set_connected,
             )
