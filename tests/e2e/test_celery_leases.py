@@ -68,6 +68,15 @@ def wait_for_runs(shop, count, condition):
     shop.platform.wait(lambda: shop.platform.database.execute(statement).rowcount == count)
 
 
+def expire_lease_of_first_attempt(shop):
+    """Expire the lease until the attempt has ended, because a report that is on its way can renew the lease."""
+    statement = """
+        UPDATE runs SET lease_expires_at = CASE WHEN suspension = 'callback' THEN now() ELSE lease_expires_at END
+        WHERE task_kind = 'celery' AND attempt = 1 AND finished_at IS NULL
+    """
+    eventually(lambda: not shop.platform.database.execute(statement).rowcount, interval=1)
+
+
 def pass_time(shop, count, hours):
     """Move the limits of the awaited tasks. In tests, a lease lasts an hour."""
     wait_for_runs(shop, count, "suspension = 'callback'")
@@ -136,9 +145,7 @@ def test_redelivered_task_runs_only_after_its_first_copy_has_died(shop, pool):
         worker.wait_for_line("task_discarded")
         assert shop.counts("copies") == [1]
         shop.open_gates("copies")
-        shop.platform.database.execute(
-            "UPDATE runs SET lease_expires_at = now() WHERE suspension = 'callback'"
-        )
+        expire_lease_of_first_attempt(shop)
         assert (run.result(PATIENCE), shop.counts("copies")) == ("done", [2])
 
 

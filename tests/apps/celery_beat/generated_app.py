@@ -14,7 +14,7 @@ from beatshard.celery_beat.entries import SENDING
 
 KINDS = os.environ["GENERATED_KINDS"].split()
 DIRECTORY = Path(os.environ["GENERATED_DIRECTORY"])
-SLOW_SECONDS = 8  # longer than the timeout and the grace of a lease
+SLOW_SECONDS = 8  # longer than the short timeout and the grace of a lease
 OPTIONS = {
     "unencodable": {"headers": {"tenant": object()}},
     "refused_header": {"headers": {"CC": "not a list"}},
@@ -33,8 +33,7 @@ app.conf.beat_schedule = {
     }
     for number, kind in enumerate(KINDS)
 }
-if any(kind.startswith("slow") for kind in KINDS):
-    SENDING["timeoutSec"] = 1
+SENDING["timeoutSec"] = int(os.environ["GENERATED_TIMEOUT"])
 
 
 class Singleton(Task):

@@ -46,6 +46,8 @@ class Schedule:
             self.period = 8
         self.kinds += random.choice(([], [], [random.choice(SLOW_KINDS)]))
         self.kinds += ["singleton"] * (random.random() < 0.6 and "kill" not in self.faults)
+        # A loaded machine cannot send the larger schedules within a second, and its retries would never end.
+        self.timeout = 1 if self.period == 2 and set(self.kinds) & set(SLOW_KINDS) else 30
         random.shuffle(self.kinds)
         self.cut_task = "singleton" if "singleton" in self.kinds else "plain"
 
@@ -94,6 +96,7 @@ class Trial:
             GENERATED_BROKER=broker_url,
             GENERATED_KINDS=" ".join(self._schedule.kinds),
             GENERATED_PERIOD=str(self._schedule.period),
+            GENERATED_TIMEOUT=str(self._schedule.timeout),
             GENERATED_DIRECTORY=str(self._directory),
             **self._env,
         )

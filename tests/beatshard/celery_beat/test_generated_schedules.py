@@ -15,7 +15,7 @@ from tocsin.config.queues import DATABASE
 from tocsin.embedded import EmbeddedBroker
 
 pytestmark = pytest.mark.slow
-SEEDS = [("rabbitmq", 19), ("rabbitmq", 3), ("rabbitmq", 4), ("redis", 8), ("redis", 7)]
+SEEDS = [("rabbitmq", 19), ("rabbitmq", 3), ("rabbitmq", 4), ("rabbitmq", 48), ("redis", 8), ("redis", 7)]
 
 
 @pytest.fixture
@@ -41,6 +41,9 @@ def test_seeds_cover_each_kind_and_fault():
     schedules = [Schedule(seed) for _, seed in SEEDS]
     features = {feature for schedule in schedules for feature in (*schedule.kinds, *schedule.faults)}
     assert features == {"plain", "singleton", *BAD_KINDS, *SLOW_KINDS, *FAULTS}
+    assert {kind for schedule in schedules if schedule.timeout == 1 for kind in schedule.kinds} >= {
+        *SLOW_KINDS
+    }
 
 
 @pytest.mark.parametrize(("broker", "seed"), SEEDS)
