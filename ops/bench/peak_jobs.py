@@ -105,7 +105,13 @@ def burst_keys(shards: Shards) -> list[UUID]:
 
 
 def make_due(shards: Shards, job_ids: Sequence[UUID], due: datetime) -> None:
-    """Move the next time of these jobs. The checkpoint makes the burst write each page in full, as after an hour."""
+    """Move the next time of these jobs. The checkpoint makes the burst write each page in full, as after an hour.
+
+    The checks of service levels are postponed, or those of an earlier burst would count for this one.
+    """
+    shards.query(
+        "UPDATE checks SET check_at = now() + interval '1 day' WHERE check_at < now() + interval '1 hour'"
+    )
     shards.query(_MAKE_DUE, (due, due, [partition_of(job_id) for job_id in job_ids], list(job_ids)))
     shards.query("CHECKPOINT")
 

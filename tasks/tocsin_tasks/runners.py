@@ -84,7 +84,8 @@ def slot_groups(
         from tocsin_tasks.processes.commands import CommandRunner
 
         return {COMMAND: SlotGroup(worker, COMMAND, slots[COMMAND], {COMMAND: CommandRunner(settings)})}
-    http = HttpRunner(settings, on_limit=slots[""].admission.set_limit)
+    admission = slots[""].admission
+    http = HttpRunner(settings, on_limit=admission.set_limit, on_congestion=admission.set_congested)
     runners: dict[str, Runner] = {
         "http": http,
         "celery": CeleryRunner(settings, beat),

@@ -21,6 +21,9 @@ from tocsin.store.attempts.overflow import Line
 TIER_RESERVE = 0.1  # part of the slots, and of a target's limit, that is left to each higher tier
 URGENT_RESERVE = 0.02
 SLOTS_PER_FREE_SLOT = 4  # that one target may have
+# While calls wait long for connections, the targets share this many attempts without a connection.
+CONGESTED_ATTEMPTS = 256
+MIN_CONGESTED_ATTEMPTS = 4  # of one target
 _URGENT_KINDS = frozenset(kinds_that(lambda kind: kind.is_urgent))
 
 
@@ -90,6 +93,7 @@ class Admission:
         self._lowered_limits: dict[str, int] = {}  # by target
         self._usage: dict[str, _Usage] = {}  # by target
         self._is_available = True
+        self.is_congested = False
         self._returning: deque[asyncio.Future[None]] = deque()
         self._watchers: set[asyncio.Event] = set()
 
@@ -118,6 +122,8 @@ class Admission:
             for rank in range(rank_of(queue) + 1):
                 if usage.by_rank[rank] >= limits[rank]:
                     return False
+        if self.is_congested and kind == "http" and usage.unconnected >= self._congested_limit():
+            return False
         has_share = usage.by_rank[0] < SLOTS_PER_FREE_SLOT * room
         return has_share and usage.unconnected < self._lowered_limits.get(target, inf)
 
@@ -172,7 +178,7 @@ class Admission:
         if not slot.is_connected and slot.target:
             slot.is_connected = True
             self._usage[slot.target].unconnected -= 1
-            if slot.target in self._lowered_limits:
+            if self.is_congested or slot.target in self._lowered_limits:
                 self._notify()
 
     def take_back(self, slot: Slot) -> None:
@@ -198,9 +204,22 @@ class Admission:
             self._lowered_limits[target] = limit
         self._notify()
 
+    def set_congested(self, is_congested: bool) -> None:
+        """Admit only as many calls as will get a connection soon, so that other workers can take the others."""
+        self.is_congested = is_congested
+        self._notify()
+
+    def has_long_queue(self) -> bool:
+        """Return whether enough calls wait for connections to keep a congested worker busy."""
+        unconnected = (usage.unconnected for usage in self._usage.values())
+        return self.is_congested and sum(unconnected) > CONGESTED_ATTEMPTS // 4
+
     def watch(self, event: asyncio.Event) -> None:
         """Set the event once, when there may be more room."""
         self._watchers.add(event)
+
+    def _congested_limit(self) -> int:
+        return max(CONGESTED_ATTEMPTS // (len(self._usage) or 1), MIN_CONGESTED_ATTEMPTS)
 
     def _notify(self) -> None:
         while self._watchers:

@@ -45,6 +45,8 @@ from tocsin_tasks.messages.strategy import Delivery
 
 logger = logging.getLogger(__name__)
 CLAIM_SECONDS = 0.01  # minimum time between the starts of two claims
+CONGESTED_CLAIM_SECONDS = 0.5  # the same while many claimed calls wait for connections anyway
+ROOM_CHECK_SECONDS = 0.1
 BACKLOG = 100  # messages
 STARTS_PER_ITERATION = 32  # of the event loop
 
@@ -70,6 +72,7 @@ class Claimer:
         self._arrived = asyncio.Event()
         self._claiming: asyncio.Task[None] | None = None
         self._throttle = Throttle(CLAIM_SECONDS)
+        self._gathered_at = -inf
 
     def add(self, delivery: Delivery) -> None:
         """Add a message for this shard."""
@@ -119,6 +122,7 @@ class Claimer:
                 timer.cancel()
 
     async def _claim_batch(self) -> None:
+        await self._wait_for_room()
         first = next(iter(self._waiting), None)
         await self._throttle.wait(
             full=len(self._waiting) + self._lines.size >= self._batch,
@@ -148,6 +152,15 @@ class Claimer:
             self._arrived.clear()
             await self._wait(REFRESH_SECONDS)
 
+    async def _wait_for_room(self) -> None:
+        """Let room gather in a congested worker, which would otherwise claim one run for each call that begins."""
+        deadline = self._gathered_at + CONGESTED_CLAIM_SECONDS
+        while self._admission.has_long_queue() and len(self._waiting) < self._batch:
+            if (seconds := deadline - clock.monotonic()) <= 0:
+                break
+            await asyncio.sleep(min(seconds, ROOM_CHECK_SECONDS))
+        self._gathered_at = clock.monotonic()
+
     def _reroute(self) -> None:
         """Pass messages to the claimers of the shards that have their partitions now."""
         waiting = list(self._waiting)
@@ -162,7 +175,8 @@ class Claimer:
 
     def has_backlog(self) -> bool:
         """Return whether so many runs wait that their starts are more urgent than results."""
-        return len(self._waiting) + self._lines_size + self._in_claim + len(self._unstarted) >= BACKLOG
+        waiting = len(self._waiting) + self._lines_size + self._in_claim + len(self._unstarted)
+        return waiting >= BACKLOG or self._admission.is_congested
 
     def give_back(self, older_than: float = 0.0) -> None:
         """Return messages that have waited for `older_than` seconds to the broker."""

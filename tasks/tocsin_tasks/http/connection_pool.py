@@ -37,11 +37,17 @@ _TIMEOUT = re.compile(rb"(?:^|[,;\s])timeout\s*=\s*\"?(\d{1,9})", re.IGNORECASE)
 class ConnectionPool:
     """Connection pool used on one event loop."""
 
-    def __init__(self, network: GuardedNetwork, *, idle_limit: int) -> None:
+    def __init__(
+        self,
+        network: GuardedNetwork,
+        *,
+        idle_limit: int,
+        on_congestion: Callable[[bool], None] = lambda _: None,
+    ) -> None:
         self._network, self._idle_limit = network, idle_limit
         self._idle: OrderedDict[Connection, Origin] = OrderedDict()  # the longest idle first
         self._by_origin: dict[Origin, list[Connection]] = {}
-        self._handshakes = HandshakeQueue()
+        self._handshakes = HandshakeQueue(on_congestion)
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -79,7 +85,8 @@ class ConnectionPool:
                     connection = None
             if connection is None:
                 async with opening(origin):
-                    connection = await self._network.connect(Connection, origin)
+                    with self._handshakes.handshake(origin) if is_encrypted else nullcontext():
+                        connection = await self._network.connect(Connection, origin)
                 on_connected()
                 await connection.call(request, response, head_only=head_only)
             self._put_back(origin, connection, _idle_seconds(connection.keep_alive))

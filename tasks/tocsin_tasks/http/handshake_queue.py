@@ -1,50 +1,106 @@
 """Queue that saves TLS handshakes in a burst, where one handshake costs as much CPU as several calls.
 
-Beyond FREE_CALLS concurrent calls to an origin, a call without an idle connection waits for the end of another call
-and takes over its connection. More connections help only while the worker has spare time, which a punctual timer
-shows, and they are urgent only if no call has ended for STALL_SECONDS. A tick admits FREE_CALLS more calls if both
-are true, and one call if either is.
+A call without an idle connection waits for the end of another call to its origin and takes over that connection. A
+timer admits waiting calls for new connections. The first call to an origin never waits.
+
+Up to FREE_CALLS concurrent calls to an origin are admitted with the next tick. More connections help only while the
+worker has spare time, which a punctual timer shows, and they are urgent only if no call has ended for STALL_SECONDS.
+A tick admits FREE_CALLS more calls if both are true, and one call if either is.
+
+A worker that shares its cores looks idle while it waits for the others, and all of them would open a connection for
+every call. `HandshakeRate` therefore limits the admissions, and the origin with the greatest need comes first.
+Whatever that rate is, the queue advances by MIN_CALL_RATE, in equal parts for the origins. Those that fall behind
+open connections, MAX_HANDSHAKES at a time, so that a host that is busy with handshakes gets no more of them.
+
+The wait counts towards a call's timeout. While it is long, the queue reports congestion, and the worker claims fewer
+runs.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
 
 from tocsin import clock
+from tocsin_tasks.http.handshake_rate import HandshakeRate
 from tocsin_tasks.http.target import Origin
 
 FREE_CALLS = 16
 TICK_SECONDS = 0.005
+REST_SECONDS = 0.03  # before a tick at a low rate, because wake-ups are costly on shared cores
 STALL_SECONDS = 0.05  # after a shorter pause of a target, further handshakes would only prolong it
 BUSY_DELAY_SECONDS = 0.002  # a timer of an idle event loop is at most a millisecond late
+MIN_CALL_RATE = 50  # calls per second
+MAX_LEAD_SECONDS = 1.0  # that an origin can gain on its part of that rate
+MAX_HANDSHAKES = 4
+MAX_UNPROVEN = 2  # of one origin, whose hanging handshakes would otherwise hold back the others
+HANDSHAKE_SECONDS = 1.0  # a longer handshake is no longer counted, because it may hang
+CONGESTED_WAIT_SECONDS = 0.5
+CONGESTION_SECONDS = 2.0  # after the last such wait
 
 
-@dataclass(slots=True)
+class _Waiter(NamedTuple):
+    admission: asyncio.Future[None]
+    since: float
+
+
+@dataclass(slots=True, eq=False)
 class _Calls:
+    """Calls to one origin."""
+
+    advanced_at: float  # when the last call ended
+    due_at: float  # when MIN_CALL_RATE requires the next admission
     active: int = 0
-    waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
-    timer: asyncio.TimerHandle | None = None
-    advanced_at: float = field(default_factory=clock.monotonic)  # when the last call ended
+    unproven: int = 0  # overdue calls admitted since a handshake or a call last ended
+    waiting: deque[_Waiter] = field(default_factory=deque)
+
+    def room(self, now: float, *, is_idle: bool) -> int:
+        """Return the number of calls that a tick admits without a limit of the rate."""
+        is_stalled = now - self.advanced_at > STALL_SECONDS
+        count = FREE_CALLS if is_idle and is_stalled else int(is_idle or is_stalled)
+        return min(max(count, FREE_CALLS - self.active), len(self.waiting))
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether the origin is behind MIN_CALL_RATE, and another connection is likely to help."""
+        return self.due_at < now and bool(self.waiting) and self.unproven < MAX_UNPROVEN
+
+    def need(self) -> float:
+        """Return the waiting calls for each connection."""
+        return len(self.waiting) / (self.active + 1)
 
 
 class HandshakeQueue:
     """Active and waiting calls by origin; used on one event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_congestion: Callable[[bool], None] = lambda _: None) -> None:
+        self._on_congestion = on_congestion
         self._origins: dict[Origin, _Calls] = {}
+        self._queued: set[_Calls] = set()  # with waiting calls
+        self._handshakes: dict[object, float] = {}  # starts of those in progress, the newest last
+        self._rate: HandshakeRate | None = None  # while the timer runs
+        self._congested_until = -inf
+        self._is_congested = False
 
     async def enter(self, origin: Origin, *, has_idle_connection: bool) -> None:
         """Wait until the call may begin. The caller must call `leave` at its end."""
-        calls = self._origins.get(origin) or self._origins.setdefault(origin, _Calls())
-        if not calls.waiting and (has_idle_connection or calls.active < FREE_CALLS):
+        now = clock.monotonic()
+        calls = self._origins.get(origin) or self._origins.setdefault(origin, _Calls(now, now))
+        if not calls.waiting and (has_idle_connection or not calls.active):
             calls.active += 1
             return
+        if not calls.waiting:
+            calls.due_at = max(calls.due_at, now)
         admission = asyncio.get_running_loop().create_future()
-        calls.waiting.append(admission)
-        if calls.timer is None:
-            _schedule_tick(calls)
+        calls.waiting.append(_Waiter(admission, now))
+        self._queued.add(calls)
+        if self._rate is None:
+            self._rate = HandshakeRate(now)
+            self._schedule_tick(self._rate)
         try:
             await admission
         except asyncio.CancelledError:
@@ -56,34 +112,77 @@ class HandshakeQueue:
         """End a call, and admit the next one."""
         calls = self._origins[origin]
         calls.active -= 1
+        calls.unproven = 0
         calls.advanced_at = clock.monotonic()
-        _admit(calls, 1)
+        self._admit_next(calls, calls.advanced_at)
         if not calls.active:
             del self._origins[origin]
 
+    @contextmanager
+    def handshake(self, origin: Origin) -> Iterator[None]:
+        """Count the connection that an admitted call is opening."""
+        self._handshakes[key := object()] = clock.monotonic()
+        try:
+            yield
+        finally:
+            del self._handshakes[key]
+            self._origins[origin].unproven = 0
 
-def _admit(calls: _Calls, count: int) -> None:
-    while count and calls.waiting:
-        admission = calls.waiting.popleft()
-        if not admission.cancelled():
-            admission.set_result(None)
-            calls.active += 1
-            count -= 1
+    def _admit_next(self, calls: _Calls, now: float) -> None:
+        while calls.waiting:
+            if not (admission := calls.waiting.popleft().admission).cancelled():
+                admission.set_result(None)
+                calls.active += 1
+                due_at = max(calls.due_at, now - MAX_LEAD_SECONDS) + len(self._queued) / MIN_CALL_RATE
+                calls.due_at = min(due_at, now + MAX_LEAD_SECONDS)
+                return
 
+    def _schedule_tick(self, rate: HandshakeRate) -> None:
+        loop = asyncio.get_running_loop()
+        rate.note_timer(clock.monotonic())
+        due = loop.time() + TICK_SECONDS
+        loop.call_at(due, lambda: self._tick(rate, loop.time() - due))
 
-def _schedule_tick(calls: _Calls) -> None:
-    loop = asyncio.get_running_loop()
-    due = loop.time() + TICK_SECONDS
+    def _tick(self, rate: HandshakeRate, delay: float) -> None:
+        now = clock.monotonic()
+        rate.note_tick(now, delay)
+        self._admit_by_rate(rate, now, is_idle=delay < BUSY_DELAY_SECONDS)
+        self._queued = {calls for calls in self._queued if calls.waiting}
+        self._report_congestion(now)
+        self._admit_overdue(now)
+        if not self._queued and not self._is_congested:
+            self._rate = None
+        elif rate.per_second * REST_SECONDS < 1:
+            asyncio.get_running_loop().call_later(REST_SECONDS, self._schedule_tick, rate)
+        else:
+            self._schedule_tick(rate)
 
-    def tick() -> None:
-        is_idle = loop.time() - due < BUSY_DELAY_SECONDS
-        is_stalled = clock.monotonic() - calls.advanced_at > STALL_SECONDS
-        if is_idle and is_stalled:
-            _admit(calls, FREE_CALLS)
-        elif is_idle or is_stalled:
-            _admit(calls, 1)
-        calls.timer = None
-        if calls.waiting:
-            _schedule_tick(calls)
+    def _admit_by_rate(self, rate: HandshakeRate, now: float, *, is_idle: bool) -> None:
+        if rate.allowance < 1:
+            return
+        rooms = {calls: calls.room(now, is_idle=is_idle) for calls in self._queued}
+        while rate.allowance >= 1 and (rooms := {calls: room for calls, room in rooms.items() if room}):
+            for calls in sorted(rooms, key=_Calls.need, reverse=True)[: int(rate.allowance)]:
+                self._admit_next(calls, now)
+                rate.allowance -= 1
+                rooms[calls] -= 1
 
-    calls.timer = loop.call_at(due, tick)
+    def _admit_overdue(self, now: float) -> None:
+        room = MAX_HANDSHAKES
+        for began in reversed(self._handshakes.values()):
+            if not room or now - began > HANDSHAKE_SECONDS:
+                break
+            room -= 1
+        for _ in range(room):
+            if not (overdue := [calls for calls in self._queued if calls.is_overdue(now)]):
+                return
+            calls = min(overdue, key=lambda calls: calls.due_at)
+            calls.unproven += 1
+            self._admit_next(calls, now)
+
+    def _report_congestion(self, now: float) -> None:
+        if any(now - calls.waiting[0].since > CONGESTED_WAIT_SECONDS for calls in self._queued):
+            self._congested_until = now + CONGESTION_SECONDS
+        if self._is_congested != (now < self._congested_until):
+            self._is_congested = not self._is_congested
+            self._on_congestion(self._is_congested)

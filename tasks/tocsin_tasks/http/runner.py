@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import ssl
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import timedelta
 from functools import lru_cache, partial
@@ -68,13 +69,19 @@ class HttpRunner(Runner):
     """HTTP runner shared by all attempts of a process."""
 
     def __init__(
-        self, settings: Settings, resolver: Resolver = system_resolver, on_limit: OnLimit = lambda *_: None
+        self,
+        settings: Settings,
+        resolver: Resolver = system_resolver,
+        on_limit: OnLimit = lambda *_: None,
+        on_congestion: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self._policy, self._output_limit = settings.policy, settings.output_limit
         self._response_limit = settings.response_limit
         self._refused_site = lru_cache(4096)(settings.egress.refused_url)
         self._network = _network_of(settings, resolver)
-        self._connections = ConnectionPool(self._network, idle_limit=settings.worker_slots)
+        self._connections = ConnectionPool(
+            self._network, idle_limit=settings.worker_slots, on_congestion=on_congestion
+        )
         self._breaker = HostBreaker(on_limit)
         self._deadlines = Deadlines()
         self._tokens = Tokens(self._post)

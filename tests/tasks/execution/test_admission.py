@@ -88,6 +88,21 @@ def test_lowered_limit_does_not_count_attempts_with_a_connection():
     assert fill(admission, line("a")) == [0]
 
 
+def test_congested_worker_admits_only_calls_that_get_a_connection_soon():
+    admission = Admission(2000, QUEUES)
+    for host in "abc":
+        admission.set_connected(admission.admit(line(host)))
+    waiting_call = admission.admit(line("d"))
+    admission.set_congested(True)
+    assert fill(admission, *map(line, "abcd")) == [64, 64, 64, 63]
+    assert admission.has_long_queue()
+    admission.watch(has_room := asyncio.Event())
+    admission.set_connected(waiting_call)
+    assert has_room.is_set()
+    assert fill(admission, line("d")) == [1]
+    assert fill(admission, line("e", kind="celery"))[0] > 1000
+
+
 def test_attempt_that_has_lent_its_slot_continues_only_with_a_free_one():
     async def main():
         attempts = Attempts(admission := Admission(1))

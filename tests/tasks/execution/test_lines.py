@@ -74,6 +74,7 @@ class Worker:
 
     def change_limit(self):
         self.admission.set_limit(self._chance.choice(TARGETS), self._chance.choice((None, None, 0, 1)))
+        self.admission.set_congested(self._chance.random() < 0.3)
 
     async def admit_all(self):
         await self.lines.maintain()
@@ -87,6 +88,8 @@ class Worker:
 
 @pytest.mark.parametrize("kind", ADMISSIONS)
 def test_every_run_begins_and_every_slot_returns(monkeypatch, search_seed, kind):
+    monkeypatch.setattr("tocsin_tasks.execution.admission.CONGESTED_ATTEMPTS", 4)
+
     async def main(chance):
         worker = Worker(ADMISSIONS[kind](slots := chance.choice((1, 6, 20))), chance)
         for _ in range(200):
