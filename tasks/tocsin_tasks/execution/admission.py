@@ -44,7 +44,7 @@ class _Usage:
     by_rank: list[int] = field(
         default_factory=lambda: [0] * len(Tier)
     )  # of a tier together with the lower ones
-    unconnected: int = 0
+    unconnected: list[int] = field(default_factory=lambda: [0] * len(Tier))  # by rank
 
 
 _UNUSED = _Usage()
@@ -122,10 +122,10 @@ class Admission:
             for rank in range(rank_of(queue) + 1):
                 if usage.by_rank[rank] >= limits[rank]:
                     return False
-        if self.is_congested and kind == "http" and usage.unconnected >= self._congested_limit():
+        if self.is_congested and kind == "http" and self._is_crowded(usage, rank_of(queue)):
             return False
         has_share = usage.by_rank[0] < SLOTS_PER_FREE_SLOT * room
-        return has_share and usage.unconnected < self._lowered_limits.get(target, inf)
+        return has_share and sum(usage.unconnected) < self._lowered_limits.get(target, inf)
 
     def line_of(self, queue: str, kind: str, target: str) -> Line:
         """Return the line for a refused run, which has no room either.
@@ -177,7 +177,7 @@ class Admission:
         """Record that an attempt has a connection to its target."""
         if not slot.is_connected and slot.target:
             slot.is_connected = True
-            self._usage[slot.target].unconnected -= 1
+            self._usage[slot.target].unconnected[rank_of(slot.queue)] -= 1
             if self.is_congested or slot.target in self._lowered_limits:
                 self._notify()
 
@@ -211,15 +211,17 @@ class Admission:
 
     def has_long_queue(self) -> bool:
         """Return whether enough calls wait for connections to keep a congested worker busy."""
-        unconnected = (usage.unconnected for usage in self._usage.values())
+        unconnected = (sum(usage.unconnected) for usage in self._usage.values())
         return self.is_congested and sum(unconnected) > CONGESTED_ATTEMPTS // 4
 
     def watch(self, event: asyncio.Event) -> None:
         """Set the event once, when there may be more room."""
         self._watchers.add(event)
 
-    def _congested_limit(self) -> int:
-        return max(CONGESTED_ATTEMPTS // (len(self._usage) or 1), MIN_CONGESTED_ATTEMPTS)
+    def _is_crowded(self, usage: _Usage, rank: int) -> bool:
+        """Return whether a further call would wait behind too many; it passes those of lower tiers."""
+        limit = max(CONGESTED_ATTEMPTS // (len(self._usage) or 1), MIN_CONGESTED_ATTEMPTS)
+        return sum(usage.unconnected[: rank + 1]) >= limit
 
     def _notify(self) -> None:
         while self._watchers:
@@ -238,7 +240,7 @@ class Admission:
         for rank in range(rank_of(slot.queue) + 1):
             usage.by_rank[rank] += change
         if not slot.is_connected:
-            usage.unconnected += change
+            usage.unconnected[rank_of(slot.queue)] += change
         if not usage.by_rank[0]:
             del self._usage[slot.target]
 

@@ -20,6 +20,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
+from math import inf
 
 from tocsin import clock
 from tocsin_tasks.http.address_guard import GuardedNetwork
@@ -62,16 +63,20 @@ class ConnectionPool:
         *,
         head_only: bool,
         is_repeatable: bool = True,
+        rank: int = 0,
+        deadline: float = inf,
         opening: Callable[[Origin], AbstractAsyncContextManager[None]] = lambda _: nullcontext(),
         on_connected: Callable[[], None] = lambda: None,
     ) -> None:
         """Send a request on an idle connection of the origin, or on a new one.
 
-        The new connection is opened inside the context manager `opening`. See `Connection.call`. Raises
-        TargetRefusedError, ResponseError, OSError.
+        The new connection is opened inside the context manager `opening`. `rank` and `deadline` are for
+        `HandshakeQueue.enter`. See `Connection.call`. Raises TargetRefusedError, ResponseError, OSError.
         """
         if is_encrypted := origin.scheme == "https":
-            await self._handshakes.enter(origin, has_idle_connection=origin in self._by_origin)
+            await self._handshakes.enter(
+                origin, has_idle_connection=origin in self._by_origin, rank=rank, deadline=deadline
+            )
         try:
             connection = self._take(origin, KEEPALIVE_SECONDS if is_repeatable else RECENT_SECONDS)
             if connection is not None:

@@ -12,17 +12,21 @@ every call. `HandshakeRate` therefore limits the admissions, and the origin with
 Whatever that rate is, the queue advances by MIN_CALL_RATE, in equal parts for the origins. Those that fall behind
 open connections, MAX_HANDSHAKES at a time, so that a host that is busy with handshakes gets no more of them.
 
-The wait counts towards a call's timeout. While it is long, the queue reports congestion, and the worker claims fewer
+The rate is not lowered while calls are so long that none leaves a connection to another.
+
+The wait counts towards a call's timeout, so the rate no longer applies after MAX_WAIT_SHARE of that time, or
+within URGENT_SECONDS of its end. While waits are long, the queue reports congestion, and the worker claims fewer
 runs.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+import heapq
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import count
 from math import inf
 from typing import NamedTuple
 
@@ -40,13 +44,21 @@ MAX_LEAD_SECONDS = 1.0  # that an origin can gain on its part of that rate
 MAX_HANDSHAKES = 4
 MAX_UNPROVEN = 2  # of one origin, whose hanging handshakes would otherwise hold back the others
 HANDSHAKE_SECONDS = 1.0  # a longer handshake is no longer counted, because it may hang
+LONG_CALL_SECONDS = 1.5
+MAX_WAIT_SHARE = 0.1
+URGENT_SECONDS = 30.0  # before the deadline
 CONGESTED_WAIT_SECONDS = 0.5
 CONGESTION_SECONDS = 2.0  # after the last such wait
 
 
 class _Waiter(NamedTuple):
-    admission: asyncio.Future[None]
+    """Waiting call; the smallest has the next turn."""
+
+    rank: int
+    urgent_at: float
+    number: int
     since: float
+    admission: asyncio.Future[None]
 
 
 @dataclass(slots=True, eq=False)
@@ -57,13 +69,17 @@ class _Calls:
     due_at: float  # when MIN_CALL_RATE requires the next admission
     active: int = 0
     unproven: int = 0  # overdue calls admitted since a handshake or a call last ended
-    waiting: deque[_Waiter] = field(default_factory=deque)
+    waiting: list[_Waiter] = field(default_factory=list)  # a heap
 
     def room(self, now: float, *, is_idle: bool) -> int:
         """Return the number of calls that a tick admits without a limit of the rate."""
         is_stalled = now - self.advanced_at > STALL_SECONDS
-        count = FREE_CALLS if is_idle and is_stalled else int(is_idle or is_stalled)
-        return min(max(count, FREE_CALLS - self.active), len(self.waiting))
+        further_calls = FREE_CALLS if is_idle and is_stalled else int(is_idle or is_stalled)
+        return min(max(further_calls, FREE_CALLS - self.active), len(self.waiting))
+
+    def is_urgent(self, now: float) -> bool:
+        """Return whether the next call has waited for too much of its timeout."""
+        return bool(self.waiting) and self.waiting[0].urgent_at < now
 
     def is_overdue(self, now: float) -> bool:
         """Return whether the origin is behind MIN_CALL_RATE, and another connection is likely to help."""
@@ -83,23 +99,30 @@ class HandshakeQueue:
         self._queued: set[_Calls] = set()  # with waiting calls
         self._handshakes: dict[object, float] = {}  # starts of those in progress, the newest last
         self._rate: HandshakeRate | None = None  # while the timer runs
+        self._numbers = count()
+        self._ended_at = -inf  # of the last call, or the start of the burst
         self._congested_until = -inf
         self._is_congested = False
 
-    async def enter(self, origin: Origin, *, has_idle_connection: bool) -> None:
-        """Wait until the call may begin. The caller must call `leave` at its end."""
+    async def enter(
+        self, origin: Origin, *, has_idle_connection: bool, rank: int = 0, deadline: float = inf
+    ) -> None:
+        """Wait until the call may begin; the rank is that of its tier. The caller must call `leave` at its end."""
         now = clock.monotonic()
         calls = self._origins.get(origin) or self._origins.setdefault(origin, _Calls(now, now))
-        if not calls.waiting and (has_idle_connection or not calls.active):
+        urgent_at = min(now + MAX_WAIT_SHARE * (deadline - now), deadline - URGENT_SECONDS)
+        free_calls = FREE_CALLS if urgent_at <= now else 1
+        if not calls.waiting and (has_idle_connection or calls.active < free_calls):
             calls.active += 1
             return
         if not calls.waiting:
             calls.due_at = max(calls.due_at, now)
         admission = asyncio.get_running_loop().create_future()
-        calls.waiting.append(_Waiter(admission, now))
+        heapq.heappush(calls.waiting, _Waiter(rank, urgent_at, next(self._numbers), now, admission))
         self._queued.add(calls)
         if self._rate is None:
             self._rate = HandshakeRate(now)
+            self._ended_at = now
             self._schedule_tick(self._rate)
         try:
             await admission
@@ -113,7 +136,7 @@ class HandshakeQueue:
         calls = self._origins[origin]
         calls.active -= 1
         calls.unproven = 0
-        calls.advanced_at = clock.monotonic()
+        calls.advanced_at = self._ended_at = clock.monotonic()
         self._admit_next(calls, calls.advanced_at)
         if not calls.active:
             del self._origins[origin]
@@ -130,7 +153,7 @@ class HandshakeQueue:
 
     def _admit_next(self, calls: _Calls, now: float) -> None:
         while calls.waiting:
-            if not (admission := calls.waiting.popleft().admission).cancelled():
+            if not (admission := heapq.heappop(calls.waiting).admission).cancelled():
                 admission.set_result(None)
                 calls.active += 1
                 due_at = max(calls.due_at, now - MAX_LEAD_SECONDS) + len(self._queued) / MIN_CALL_RATE
@@ -145,17 +168,31 @@ class HandshakeQueue:
 
     def _tick(self, rate: HandshakeRate, delay: float) -> None:
         now = clock.monotonic()
-        rate.note_tick(now, delay)
-        self._admit_by_rate(rate, now, is_idle=delay < BUSY_DELAY_SECONDS)
+        is_idle = delay < BUSY_DELAY_SECONDS
+        rate.note_tick(now, 0.0 if self._has_only_long_calls(now) else delay)
+        self._admit_urgent(now, is_idle=is_idle)
+        self._admit_by_rate(rate, now, is_idle=is_idle)
         self._queued = {calls for calls in self._queued if calls.waiting}
         self._report_congestion(now)
         self._admit_overdue(now)
         if not self._queued and not self._is_congested:
             self._rate = None
-        elif rate.per_second * REST_SECONDS < 1:
+        elif rate.per_second * REST_SECONDS < 1 and not any(calls.is_urgent(now) for calls in self._queued):
             asyncio.get_running_loop().call_later(REST_SECONDS, self._schedule_tick, rate)
         else:
             self._schedule_tick(rate)
+
+    def _has_only_long_calls(self, now: float) -> bool:
+        """Return whether no call has ended for a long time, although the hosts finish their handshakes."""
+        oldest_start = next(iter(self._handshakes.values()), now)
+        return now - self._ended_at > LONG_CALL_SECONDS and now - oldest_start < HANDSHAKE_SECONDS
+
+    def _admit_urgent(self, now: float, *, is_idle: bool) -> None:
+        for calls in self._queued:
+            room = calls.room(now, is_idle=is_idle) if calls.is_urgent(now) else 0
+            while room and calls.is_urgent(now):
+                self._admit_next(calls, now)
+                room -= 1
 
     def _admit_by_rate(self, rate: HandshakeRate, now: float, *, is_idle: bool) -> None:
         if rate.allowance < 1:

@@ -37,6 +37,7 @@ from tocsin.security.callback_token import callback_token
 from tocsin.store.attempts.claimed_rows import CACHED_TASK
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
+from tocsin_tasks.execution.admission import rank_of
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
     AwaitCallback,
@@ -222,6 +223,8 @@ class HttpRunner(Runner):
                 response,
                 head_only=hop.method == "HEAD",
                 is_repeatable=_is_repeatable(attempt.claimed),
+                rank=rank_of(attempt.slot.queue),
+                deadline=attempt.call_deadline,
                 opening=opening,
                 on_connected=attempt.set_connected,
             )

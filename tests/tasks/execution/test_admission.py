@@ -100,6 +100,7 @@ def test_congested_worker_admits_only_calls_that_get_a_connection_soon():
     admission.set_connected(waiting_call)
     assert has_room.is_set()
     assert fill(admission, line("d")) == [1]
+    assert fill(admission, line("d", "critical"), line("d", "batch")) == [64, 0]
     assert fill(admission, line("e", kind="celery"))[0] > 1000
 
 

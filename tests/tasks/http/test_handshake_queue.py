@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.patience import PATIENCE
 from tocsin_tasks.http import handshake_queue, handshake_rate
-from tocsin_tasks.http.handshake_queue import MAX_HANDSHAKES, MIN_CALL_RATE, HandshakeQueue
+from tocsin_tasks.http.handshake_queue import LONG_CALL_SECONDS, MAX_HANDSHAKES, MIN_CALL_RATE, HandshakeQueue
 from tocsin_tasks.http.target import Origin
 
 ORIGIN, OTHER_ORIGIN = Origin("https", "example.com", 443), Origin("https", "example.org", 443)
@@ -30,8 +30,8 @@ class Burst:
         self.hanging_origins, self.hanging = set(), ExitStack()
         self.queue = HandshakeQueue(self.reports.append)
 
-    async def add(self, count, origin=ORIGIN):
-        self.tasks += [asyncio.create_task(self._call(origin)) for _ in range(count)]
+    async def add(self, count, origin=ORIGIN, **options):
+        self.tasks += [asyncio.create_task(self._call(origin, options)) for _ in range(count)]
         await asyncio.sleep(0)  # noqa: TID251  # continues after the tasks
 
     async def tick(self, seconds, *, delay=0.0, cpu=0.0, times=1, ends=0):
@@ -54,8 +54,8 @@ class Burst:
         """Let the worker wait for a core half of the time."""
         return await self.tick(0.01, delay=0.005, times=round(seconds * 100), **options)
 
-    async def _call(self, origin):
-        await self.queue.enter(origin, has_idle_connection=False)
+    async def _call(self, origin, options):
+        await self.queue.enter(origin, has_idle_connection=False, **options)
         self.begun[origin] += 1
         handshake = self.queue.handshake(origin)
         if origin in self.hanging_origins:
@@ -68,6 +68,12 @@ class Burst:
 @pytest.fixture
 def burst(monkeypatch):
     return Burst(monkeypatch)
+
+
+@pytest.fixture
+def with_short_calls(monkeypatch):
+    """Behave as if calls to further origins kept ending."""
+    monkeypatch.setattr(handshake_queue, "LONG_CALL_SECONDS", PATIENCE)
 
 
 def test_idle_worker_opens_hundreds_of_connections_in_a_second(burst):
@@ -97,6 +103,42 @@ def test_starved_worker_opens_hardly_any_connections_while_its_calls_end(burst):
     asyncio.run(main())
 
 
+def test_starved_worker_raises_its_rate_if_no_call_ends(burst):
+    async def main():
+        await burst.add(450)
+        await burst.starve(LONG_CALL_SECONDS + 1.5)
+        assert await burst.starve(1) >= 99
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("with_short_calls")
+@pytest.mark.parametrize(("timeout", "wait"), [(10, 0.25), (40, 4.25)])
+def test_call_near_its_deadline_passes_others_and_ignores_the_rate(burst, monkeypatch, timeout, wait):
+    monkeypatch.setattr(handshake_queue, "MIN_CALL_RATE", 0.1)
+
+    async def main():
+        await burst.add(450)
+        await burst.starve(0.5)
+        await burst.add(20, deadline=burst.now + timeout)
+        await burst.starve(wait)
+        assert all(task.done() for task in burst.tasks[450:])
+
+    asyncio.run(main())
+
+
+def test_higher_tier_takes_the_next_connection(burst):
+    async def main():
+        await burst.add(10, rank=1, deadline=10)
+        await burst.add(1, rank=0)
+        burst.queue.leave(ORIGIN)
+        await asyncio.wait_for(burst.tasks[-1], PATIENCE)
+        assert burst.begun[ORIGIN] == 2
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("with_short_calls")
 def test_starved_worker_begins_long_calls_at_the_minimum_rate(burst):
     async def main():
         await burst.add(450)
@@ -106,6 +148,7 @@ def test_starved_worker_begins_long_calls_at_the_minimum_rate(burst):
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("with_short_calls")
 def test_unfinished_handshakes_hold_back_further_ones_until_they_seem_to_hang(burst):
     async def main():
         await burst.add(450)
@@ -119,6 +162,7 @@ def test_unfinished_handshakes_hold_back_further_ones_until_they_seem_to_hang(bu
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("with_short_calls")
 def test_origin_whose_handshakes_hang_does_not_delay_another(burst):
     async def main():
         await burst.add(450)
