@@ -50,11 +50,11 @@ class PermitGranter(PeriodicService):
     def run_round(self) -> float | None:
         """Grant the permits that are free."""
         keys_by_namespace = self._limit_keys()
-        has_displaced = [
+        has_more_work = [
             self.attempt(f"team {namespace}", self._grant, namespace, limit_keys)
             for namespace, limit_keys in keys_by_namespace.items()
         ]
-        if any(has_displaced):
+        if any(has_more_work):
             return 0.0
         return BUSY_INTERVAL if keys_by_namespace else None
 
@@ -80,7 +80,7 @@ class PermitGranter(PeriodicService):
         return limit_keys
 
     def _grant(self, namespace: str, limit_keys: set[str]) -> bool:
-        """Grant the free permits of a team; return whether a run has given up its permit."""
+        """Grant the free permits of a team; return whether another round may grant more."""
         home_partition = permits.home_of(namespace)
         held = self._run_at(home_partition, lambda conn: permits.held(conn, namespace))
         holders = Holders(held, self._read(queue.states, [permit.key for permit in held]))
@@ -103,7 +103,9 @@ class PermitGranter(PeriodicService):
         for shard, keys in self._groups(list(tickets), by_day=True):
             self._run_in(shard, partial(queue.admit, runs=keys, tickets=tickets))
         refused = [run for run in candidates if run.key not in granted and not run.has_permit]
-        return self._displace(namespace, holders, refused) or self._pass_stalled(namespace, holders, refused)
+        if self._displace(namespace, holders, refused) or self._pass_stalled(namespace, holders, refused):
+            return True
+        return len(granted) >= MAX_WAITING_RUNS and not refused
 
     def _pass_stalled(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
         """Send runs to the end of the queue that use up the team's rate without beginning; return whether any did.

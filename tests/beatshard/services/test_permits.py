@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from beatshard.services.permits import MAX_WAITING_RUNS, PermitGranter
+from beatshard.services.permits import BUSY_INTERVAL, MAX_WAITING_RUNS, PermitGranter
 from tests.platform.store.calls import as_api
 from tests.support.api import Api
 from tests.support.notified_team import FakeLoop
@@ -52,6 +52,15 @@ def test_one_round_fills_a_large_limit(api: Api, settings: Settings) -> None:
     definition = activity(gate="db", concurrency={"key": "db", "max": permits})
     requested = world.request(world.start("parent"), *[definition] * (permits + 5))
     assert _grant(world, settings) == set(requested[:permits])
+
+
+@pytest.mark.slow
+def test_next_round_begins_immediately_after_a_full_one(api: Api, settings: Settings) -> None:
+    world = Workflows(api)
+    definition = activity(gate="db", concurrency={"key": "db", "perMinute": 1000})
+    world.request(world.start("parent"), *[definition] * (MAX_WAITING_RUNS + 5))
+    with closing(PermitGranter([FakeLoop(settings.shards.shards[0], world.owned)], settings)) as granter:
+        assert [granter.run_round(), granter.run_round()] == [0, BUSY_INTERVAL]
 
 
 def test_redriven_workflow_waits_behind_earlier_starts(api: Api, settings: Settings) -> None:

@@ -54,10 +54,10 @@ def failures(conn: Connection[Any], partitions: Collection[int], *, is_limited: 
     arguments = {"partitions": sorted(partitions), **(limits if is_limited else dict.fromkeys(limits))}
     by_team: Counter[str] = Counter()
     counted_runs = counted_jobs = 0
-    for team, has_job, runs, jobs in conn.execute(_FAILURES, arguments):
+    for team, is_existing, runs, jobs in conn.execute(_FAILURES, arguments):
         counted_runs += runs
         counted_jobs += jobs
-        if has_job:
+        if is_existing:
             by_team[team] = runs
     is_below_limits = counted_runs < MAX_COUNTED_RUNS and counted_jobs < MAX_COUNTED_JOBS
     return Failures(by_team, is_below_limits or not is_limited)
