@@ -16,6 +16,7 @@ from tocsin_tasks.execution.attempts import Attempts
 from tocsin_tasks.execution.context import WorkerContext
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.execution.slot_group import SlotGroup
+from tocsin_tasks.http.handshake_queue import HandshakeQueue
 from tocsin_tasks.http.runner import HttpRunner
 from tocsin_tasks.notices.runner import NoticeRunner
 
@@ -85,7 +86,8 @@ def slot_groups(
 
         return {COMMAND: SlotGroup(worker, COMMAND, slots[COMMAND], {COMMAND: CommandRunner(settings)})}
     admission = slots[""].admission
-    http = HttpRunner(settings, on_limit=admission.set_limit, on_congestion=admission.set_congested)
+    handshakes = HandshakeQueue(admission.set_congested, worker.has_peers.is_set)
+    http = HttpRunner(settings, on_limit=admission.set_limit, handshakes=handshakes)
     runners: dict[str, Runner] = {
         "http": http,
         "celery": CeleryRunner(settings, beat),

@@ -31,6 +31,7 @@ class WorkerContext:
     secrets: SecretCache
     catalog: Catalog = field(default_factory=Catalog)
     poison_run: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while one is executed
+    has_peers: asyncio.Event = field(default_factory=asyncio.Event)  # set while other workers are registered
     open_store: Callable[[Shard, ShardMap], RunStore] = RunStore
 
     def queues_of(self, kind: str) -> frozenset[str]:

@@ -319,6 +319,10 @@ class Executor:
         self._apply_duty(duty)
         for group in self._groups.values():
             group.starts.workers = worker_count
+            if worker_count > 1:
+                group.worker.has_peers.set()
+            else:
+                group.worker.has_peers.clear()
             if was_away:
                 group.available_since = now
 

@@ -43,12 +43,12 @@ class ConnectionPool:
         network: GuardedNetwork,
         *,
         idle_limit: int,
-        on_congestion: Callable[[bool], None] = lambda _: None,
+        handshakes: HandshakeQueue | None = None,
     ) -> None:
         self._network, self._idle_limit = network, idle_limit
         self._idle: OrderedDict[Connection, Origin] = OrderedDict()  # the longest idle first
         self._by_origin: dict[Origin, list[Connection]] = {}
-        self._handshakes = HandshakeQueue(on_congestion)
+        self._handshakes = handshakes or HandshakeQueue()
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:

@@ -12,11 +12,12 @@ every call. `HandshakeRate` therefore limits the admissions, and the origin with
 Whatever that rate is, the queue advances by MIN_CALL_RATE, in equal parts for the origins. Those that fall behind
 open connections, MAX_HANDSHAKES at a time, so that a host that is busy with handshakes gets no more of them.
 
+The only worker of an installation ignores that rate, which would just delay its calls.
 The rate is not lowered while calls are so long that none leaves a connection to another.
 
 The wait counts towards a call's timeout, so the rate no longer applies after MAX_WAIT_SHARE of that time, or
-within URGENT_SECONDS of its end. While waits are long, the queue reports congestion, and the worker claims fewer
-runs.
+within URGENT_SECONDS of its end. While a lowered rate makes waits long, the queue reports congestion, and the worker
+claims fewer runs.
 """
 
 from __future__ import annotations
@@ -93,7 +94,12 @@ class _Calls:
 class HandshakeQueue:
     """Active and waiting calls by origin; used on one event loop."""
 
-    def __init__(self, on_congestion: Callable[[bool], None] = lambda _: None) -> None:
+    def __init__(
+        self,
+        on_congestion: Callable[[bool], None] = lambda _: None,
+        has_peers: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._has_peers = has_peers
         self._on_congestion = on_congestion
         self._origins: dict[Origin, _Calls] = {}
         self._queued: set[_Calls] = set()  # with waiting calls
@@ -111,6 +117,8 @@ class HandshakeQueue:
         now = clock.monotonic()
         calls = self._origins.get(origin) or self._origins.setdefault(origin, _Calls(now, now))
         urgent_at = min(now + MAX_WAIT_SHARE * (deadline - now), deadline - URGENT_SECONDS)
+        if not self._has_peers():
+            urgent_at = now
         free_calls = FREE_CALLS if urgent_at <= now else 1
         if not calls.waiting and (has_idle_connection or calls.active < free_calls):
             calls.active += 1
@@ -173,7 +181,7 @@ class HandshakeQueue:
         self._admit_urgent(now, is_idle=is_idle)
         self._admit_by_rate(rate, now, is_idle=is_idle)
         self._queued = {calls for calls in self._queued if calls.waiting}
-        self._report_congestion(now)
+        self._report_congestion(rate, now)
         self._admit_overdue(now)
         if not self._queued and not self._is_congested:
             self._rate = None
@@ -197,7 +205,9 @@ class HandshakeQueue:
     def _admit_by_rate(self, rate: HandshakeRate, now: float, *, is_idle: bool) -> None:
         if rate.allowance < 1:
             return
-        rooms = {calls: calls.room(now, is_idle=is_idle) for calls in self._queued}
+        rooms = {
+            calls: calls.room(now, is_idle=is_idle) for calls in self._queued if not calls.is_urgent(now)
+        }
         while rate.allowance >= 1 and (rooms := {calls: room for calls, room in rooms.items() if room}):
             for calls in sorted(rooms, key=_Calls.need, reverse=True)[: int(rate.allowance)]:
                 self._admit_next(calls, now)
@@ -217,8 +227,9 @@ class HandshakeQueue:
             calls.unproven += 1
             self._admit_next(calls, now)
 
-    def _report_congestion(self, now: float) -> None:
-        if any(now - calls.waiting[0].since > CONGESTED_WAIT_SECONDS for calls in self._queued):
+    def _report_congestion(self, rate: HandshakeRate, now: float) -> None:
+        waits = (now - calls.waiting[0].since for calls in self._queued)
+        if self._has_peers() and rate.is_lowered and max(waits, default=0.0) > CONGESTED_WAIT_SECONDS:
             self._congested_until = now + CONGESTION_SECONDS
         if self._is_congested != (now < self._congested_until):
             self._is_congested = not self._is_congested

@@ -25,6 +25,11 @@ class HandshakeRate:
         self._cpu_seconds = 0.0
         self._timed_seconds = self._waited_seconds = 0.0  # in this period
 
+    @property
+    def is_lowered(self) -> bool:
+        """Whether the worker has recently had to wait for a core."""
+        return self.per_second < FIRST_RATE
+
     def note_timer(self, now: float) -> None:
         """Record that the timer of the next tick has been set."""
         self._timer_began_at, self._cpu_seconds = now, time.process_time()

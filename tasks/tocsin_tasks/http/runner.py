@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import timedelta
 from functools import lru_cache, partial
@@ -54,6 +53,7 @@ from tocsin_tasks.http.client_tls import BadCertificateError
 from tocsin_tasks.http.connection import MalformedResponseError, ResponseError
 from tocsin_tasks.http.connection_pool import ConnectionPool
 from tocsin_tasks.http.deadlines import Deadlines
+from tocsin_tasks.http.handshake_queue import HandshakeQueue
 from tocsin_tasks.http.host_breaker import HostBreaker, HostUnavailableError, OnLimit
 from tocsin_tasks.http.oauth import Grant, TokenError, Tokens
 from tocsin_tasks.http.polling import classify_poll, start_polling
@@ -74,14 +74,14 @@ class HttpRunner(Runner):
         settings: Settings,
         resolver: Resolver = system_resolver,
         on_limit: OnLimit = lambda *_: None,
-        on_congestion: Callable[[bool], None] = lambda _: None,
+        handshakes: HandshakeQueue | None = None,
     ) -> None:
         self._policy, self._output_limit = settings.policy, settings.output_limit
         self._response_limit = settings.response_limit
         self._refused_site = lru_cache(4096)(settings.egress.refused_url)
         self._network = _network_of(settings, resolver)
         self._connections = ConnectionPool(
-            self._network, idle_limit=settings.worker_slots, on_congestion=on_congestion
+            self._network, idle_limit=settings.worker_slots, handshakes=handshakes
         )
         self._breaker = HostBreaker(on_limit)
         self._deadlines = Deadlines()

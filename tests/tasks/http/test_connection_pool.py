@@ -230,7 +230,9 @@ async def tls_burst(server: Server, directory: Path) -> list[bytes]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("headers", "connections"), [(b"", 1), (b"Connection: close\r\n", BURST)])
+@pytest.mark.parametrize(
+    ("headers", "connections"), [(b"", handshake_queue.FREE_CALLS), (b"Connection: close\r\n", BURST)]
+)
 def test_https_burst_takes_over_the_connections_of_ended_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, headers: bytes, connections: int
 ) -> None:

@@ -28,7 +28,8 @@ class Burst:
             monkeypatch.setattr(handshake_queue, name, 2 * PATIENCE)
         self.tasks, self.begun, self.reports = [], Counter(), []
         self.hanging_origins, self.hanging = set(), ExitStack()
-        self.queue = HandshakeQueue(self.reports.append)
+        self.has_peers = True
+        self.queue = HandshakeQueue(self.reports.append, lambda: self.has_peers)
 
     async def add(self, count, origin=ORIGIN, **options):
         self.tasks += [asyncio.create_task(self._call(origin, options)) for _ in range(count)]
@@ -103,6 +104,16 @@ def test_starved_worker_opens_hardly_any_connections_while_its_calls_end(burst):
     asyncio.run(main())
 
 
+def test_only_worker_ignores_the_rate_and_reports_no_congestion(burst):
+    async def main():
+        burst.has_peers = False
+        await burst.add(450)
+        await burst.starve(0.5)
+        assert (await burst.starve(0.5), burst.reports) == (50, [])
+
+    asyncio.run(main())
+
+
 def test_starved_worker_raises_its_rate_if_no_call_ends(burst):
     async def main():
         await burst.add(450)
@@ -129,7 +140,7 @@ def test_call_near_its_deadline_passes_others_and_ignores_the_rate(burst, monkey
 
 def test_higher_tier_takes_the_next_connection(burst):
     async def main():
-        await burst.add(10, rank=1, deadline=10)
+        await burst.add(10, rank=1, deadline=100)
         await burst.add(1, rank=0)
         burst.queue.leave(ORIGIN)
         await asyncio.wait_for(burst.tasks[-1], PATIENCE)
