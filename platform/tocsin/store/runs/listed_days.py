@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, func, select, text
 
 from tocsin.store.shards.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards.transactions import driver
@@ -16,7 +16,8 @@ T = TypeVar("T")
 
 def day_groups(conn: Connection, table: Any, *criteria: Any) -> list[Days]:
     """Return the days of the matching rows in groups of at most MAX_DAYS, newest first. Cost: these rows."""
-    day = func.date_trunc("day", table.c.scheduled_at, "UTC")
+    # `date_trunc` would look up its time zone for each row.
+    day = func.date_bin(text("interval '1 day'"), table.c.scheduled_at, text("timestamptz 'epoch'"))
     days = sorted(conn.scalars(select(day).where(*criteria).distinct()), reverse=True)
     return [Days.of(days[first : first + MAX_DAYS]) for first in range(0, len(days), MAX_DAYS)]
 
