@@ -2,7 +2,7 @@
 
     python ops/bench/all.py [--iterations 1] [--small] [--main | --only NAME …]
 
-A full run takes about two hours. `--main` takes about 40 minutes and measures what docs/operation/performance.md and
+A full run takes about two and a half hours. `--main` takes about 70 minutes and measures what docs/operation/performance.md and
 docs/operation/capacity.md need. Figures are appended to ops/bench/out/results.jsonl, one JSON line each, and written to the
 pages. Benchmarks that did not run keep their previous figures. `--small` takes minutes: it only checks that the
 benchmarks work, gives no meaningful figures, and writes copies of the pages to ops/bench/out/docs.

@@ -65,7 +65,7 @@ CHAPTERS = {
         "Of ten million jobs on two shards, 50,000 usual jobs are due in the same second, just after a checkpoint. ZooKeeper is the "
         "coordinator, and the hosts count the calls. *Empty* has one node, one worker and only the jobs of the burst. *Narrow* adds the "
         "other jobs, *wide* has three nodes and eight workers, and *crash* loses one of each during the burst. The figures named "
-        "*serial* are the time that a run takes of a resource that does one thing at a time.",
+        "*serial* are the time that a run takes of a [resource that does one thing at a time](../operation/capacity.md#serial-resources).",
     ),
     "spread": (
         "Runs one by one",
@@ -81,7 +81,7 @@ CHAPTERS = {
         "Ten million jobs",
         "One database holds ten million jobs, which are written with SQL and not due, and ten million runs of the last day, of "
         "which one in fifty has failed. Each page of the console is requested 40 times in sequence; not included is the first "
-        "request, which reads from the disk. Now counts up to 100,000 failed runs by team, and here each of them belongs to a different job. "
+        "request, which reads from the disk. Each failed run belongs to a different job. "
         "The burst of 4,000 plain jobs and the runs one by one are created through the REST API.",
     ),
     "delayed": (
@@ -98,10 +98,11 @@ MAIN = (
     "values",
     "beats",
     "shapes",
+    "peak",
     "spread",
 )  # benchmarks behind docs/operation/performance.md and docs/operation/capacity.md
 # The others examine a component, and write their load to the database or the broker themselves.
-_THROUGH_PUBLIC_INTERFACES = (*MAIN, "large-values", "neighbours", "apply", "streams")
+_THROUGH_PUBLIC_INTERFACES = {*MAIN, "large-values", "neighbours", "apply", "streams"} - {"peak"}
 _SHAPES = ("plain", "usual")
 _SYSTEMS = (
     "tocsin",
@@ -144,7 +145,7 @@ The benchmarks ran on virtual machines whose speed differs by a factor of about 
 Both sides of a ratio are measured in the same benchmark.
 The figures for workflows, for the burst of {jobs} jobs, and for tocsin's beat and RedBeat are medians of {rounds} measurements. {others}
 
-`make bench ARGS=--main` installs the servers and measures for about 40 minutes. The command writes this page,
+`make bench ARGS=--main` installs the servers and measures for about 70 minutes. The command writes this page,
 [Capacity planning](capacity.md) and [the list of all figures](../internals/benchmarks.md). It also measures Temporal if `temporal` is on the PATH.
 
 Machine: """
@@ -338,10 +339,8 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
     ]
     own, peer = (max(_modes(values, system, "1-step, rate")) for system in ("tocsin", "DBOS"))
-    large, size = (
-        value("plain, large burst, jobs"),
-        {row["figure"]: row for row in results["size"]["figures"]},
-    )
+    large = value("plain, large burst, jobs")
+    size, peak = ({row["figure"]: row for row in results[bench]["figures"]} for bench in ("size", "peak"))
     return [
         (
             "How many runs a second?",
@@ -376,9 +375,10 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         ),
         (
             "What do ten million jobs cost?",
-            "The benchmark compares a database that holds [ten million plain jobs](../internals/benchmarks.md#ten-million-jobs) with an"
-            f" empty one. In the full database, a run needs {size['burst, CPU of a run']['ratio']:.1f} times as much CPU in a burst, and"
-            f" {size['100 a second, CPU of a run']['ratio']:.1f} times as much at a steady 100 runs a second."
+            f"Compared with an empty database, a run needs {peak['narrow, CPU of a run']['ratio']:.1f} times as much CPU in"
+            f" [a burst of {value('narrow, jobs called')}](../internals/benchmarks.md#the-peak), and"
+            f" {size['100 a second, CPU of a run']['ratio']:.1f} times as much at"
+            " [a steady 100 runs a second](../internals/benchmarks.md#ten-million-jobs)."
             " [Capacity planning](capacity.md#storage) lists the storage that the jobs need.\n\n"
             f"One API process would need {hours[0]} to create ten million plain jobs, or {hours[1]} for usual jobs. These times are"
             f" extrapolated from creating {large} jobs. `tocsin apply` creates {value('apply, rate')} jobs a second.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -58,10 +59,17 @@ def test_run_due_later_does_not_wait_forever() -> None:
 
 
 def test_simulation_matches_the_measurements() -> None:
-    """Within a factor of two: enough to say how many machines, not enough to promise a tenth of a second."""
-    for name, _, seen, made in capacity.measured(KEPT):
-        for measured, simulated in zip(seen, made, strict=True):
-            assert 0.5 < simulated / measured < 2, name
+    for name, _, measured, simulated in capacity.measured(KEPT):
+        assert 0.5 < simulated[0] / measured[0] < 2, name
+        assert simulated[1] == pytest.approx(measured[1], rel=0.25), name
+
+
+def test_smallest_cluster_misses_the_goal_with_a_fifth_fewer_workers() -> None:
+    cost = {"node": 100e-6, "postgres": 400e-6, "rabbitmq": 50e-6, "worker": 1000e-6, "wal": 20e-6}
+    cluster = capacity.smallest_cluster(cost)
+    smaller = replace(cluster, workers=int(cluster.workers * 0.8))
+    assert capacity.simulated(cost, cluster, capacity.PEAK)[1] <= capacity.GOAL
+    assert capacity.simulated(cost, smaller, capacity.PEAK)[1] > capacity.GOAL
 
 
 @pytest.mark.long
