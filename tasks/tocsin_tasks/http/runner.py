@@ -33,7 +33,7 @@ from tocsin.model.tasks.task import Task
 from tocsin.model.tasks.task_kinds import admission_target
 from tocsin.model.template import NoPeriodError, NoUpstreamError
 from tocsin.security.callback_token import callback_token
-from tocsin.store.attempts.claimed_rows import CACHED_TASK
+from tocsin.store.attempts.claimed_tasks import CACHED_TASK
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.runs.output import HeadTail
 from tocsin_tasks.execution.admission import rank_of

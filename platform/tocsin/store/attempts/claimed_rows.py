@@ -14,20 +14,18 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import Overlap, RunOrigin
 from tocsin.model.tasks.task_kinds import WORKFLOW
+from tocsin.store.attempts.claimed_tasks import ClaimedTask
 from tocsin.store.attempts.records import Claimed, Lease, SentTask
-from tocsin.workflows.values.exact_json import task_from_text, task_with_body
 from tocsin.workflows.values.json_text import decode_json
 
-CACHED_TASK = 2000  # longest text of a task that a worker keeps for the job's next run
 _REQUESTED = (RunOrigin.MANUAL, RunOrigin.RERUN)
 _NOTHING: dict[str, Any] = {}
 
 
-def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
+def claimed_of(row: Any, lease: Lease, claimed_task: ClaimedTask, of_workflow: Any) -> Claimed:
     """Return the attempt of a row; `of_workflow` has its `workflow_facts`, or is None."""
     own = decode_json(row.own) if row.own else _NOTHING
-    run_task = row.changed_task or begun_task(row, lease)
-    task = run_task or job_task(row)
+    task = claimed_task.task
     hold = of_workflow and of_workflow.hold
     if own or row.origin in _REQUESTED or WORKFLOW in task:
         # A detached child that must wait for its parent locks it as well, so that it does not miss the resume.
@@ -44,7 +42,7 @@ def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
         job=_decoded(row.job) if row.job else _NOTHING,
         task=task,
         is_outline=row.is_outline,
-        task_text="" if run_task else _cache_key(row),
+        task_text=claimed_task.cache_key,
         retry_policy=own["retryPolicy"] if "retryPolicy" in own else _decoded(row.retry_policy),
         timeout=timeout if row.poll_left is None else max(0.0, row.poll_left),
         blocks_others=row.limited or row.gate is not None or "gate" in own,
@@ -80,26 +78,6 @@ def claimed_of(row: Any, lease: Lease, of_workflow: Any) -> Claimed:
         start_key=row.start_key,
         first_run_id=own.get("runId"),
     )
-
-
-def _cache_key(row: Any) -> str:
-    return "" if row.json_body is not None or len(row.task) > CACHED_TASK else str(row.task)
-
-
-def begun_task(row: Any, lease: Lease) -> dict[str, Any] | None:
-    """Return the task with which this attempt began before its job was edited."""
-    return row.begun_task["task"] if row.begun_task and row.begun_task["attempt"] == lease.attempt else None
-
-
-def job_task(row: Any) -> dict[str, Any]:
-    """Return the task of the job or step. Runs of the same job share it, so it must not be changed."""
-    task = _cached_task(row.task) if len(row.task) <= CACHED_TASK else _cached_task.__wrapped__(row.task)
-    return task_with_body(task, row.json_body)
-
-
-@lru_cache(1000)
-def _cached_task(text: str) -> dict[str, Any]:
-    return task_from_text(decode_json(text))
 
 
 @lru_cache(1000)

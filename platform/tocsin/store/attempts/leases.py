@@ -20,7 +20,8 @@ from tocsin.clock import to_micros
 from tocsin.ids import RunKey
 from tocsin.model.status import RunStatus
 from tocsin.store.attempts import exhausted, overdue, task_patches, task_times, workflow_facts
-from tocsin.store.attempts.claimed_rows import begun_task, claimed_of, job_task
+from tocsin.store.attempts.claimed_rows import claimed_of
+from tocsin.store.attempts.claimed_tasks import task_of
 from tocsin.store.attempts.records import Claimed, Lease
 from tocsin.store.shards.arrays import array, key_arguments, text_array
 from tocsin.store.shards.async_connections import (
@@ -90,19 +91,17 @@ async def claim(
     late, with_times = [], []
     for row in rows:
         held = requested[row.n - 1]
-        claimed = claimed_of(row, held, row if of_workflows else facts.get(held.key))
-        has_begun_task = begun_task(row, held) is not None
+        claimed_task = task_of(row, held.attempt)
+        claimed = claimed_of(row, held, claimed_task, row if of_workflows else facts.get(held.key))
         if held.attempt > 1 and not claimed.is_step and exhausted.is_exhausted(claimed):
             claimed = await exhausted.with_last_failure(conn, claimed)
-        if row.task_patches and not (row.poll_url or has_begun_task or claimed.last_failure):
-            claimed = await task_patches.with_patches(conn, claimed, job_task(row), row.task_patches)
+        if claimed_task.patches and not claimed.last_failure:
+            claimed = await task_patches.with_patches(conn, claimed, claimed_task.patches)
         claimed_runs[held.key] = claimed
         is_late = claimed.lateness > available and claimed.is_scheduled and not claimed.late_on_purpose
         if is_late and claimed.is_first and not claimed.has_messages:
             late.append(held.key)
-        if task_times.needs_job(
-            claimed, str(claimed.task) if row.changed_task or has_begun_task else row.task
-        ):
+        if task_times.needs_job(claimed, str(claimed.task) if claimed_task.patches else claimed_task.text):
             with_times.append(claimed)
     if with_times:
         claimed_runs |= await task_times.with_times(conn, with_times)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 from msgspec.structs import replace
 from pydantic import ValidationError
 
 from tocsin.model.merge import overlay
 from tocsin.model.tasks.task import Task
+from tocsin.store.attempts.claimed_tasks import Patches
 from tocsin.store.attempts.records import Claimed
 from tocsin.store.shards.arrays import run_arguments
 from tocsin.store.shards.async_connections import Connection
@@ -18,14 +18,12 @@ from tocsin.store.transitions import details
 _FIX = "start a new run with changes that fit it"
 
 
-async def with_patches(
-    conn: Connection, claimed: Claimed, job_task: dict[str, Any], patches: list[dict[str, Any]]
-) -> Claimed:
+async def with_patches(conn: Connection, claimed: Claimed, patches: Patches) -> Claimed:
     """Return the claim with the patched task of its job, and store that task if it is new."""
-    if (kind := next(iter(job_task))) not in claimed.task:
+    if (kind := next(iter(patches.job_task))) not in claimed.task:
         return claimed.with_bad_task(f"the changes of this run do not fit a task of the kind {kind}; {_FIX}")
-    document = {"task": job_task}
-    for patch in patches:
+    document = {"task": patches.job_task}
+    for patch in patches.changes:
         document = overlay(document, {"task": patch})
     try:
         task = Task.model_validate(document["task"]).model_dump(mode="json")
