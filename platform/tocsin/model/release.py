@@ -21,7 +21,7 @@ RELEASE_PATTERN = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
 BUILT_IN = "tocsin."  # prefix of the workflows that every release has
 REFRESH_SECONDS = 0.5  # longest time for which a worker does not know of an activation
 
-Values = Mapping[str, Any]  # has `args` and `kwargs`
+StoredArguments = Mapping[str, Any]  # has `args` and `kwargs`
 
 
 class Work(NamedTuple):
@@ -70,7 +70,7 @@ class Release:
         """Return whether this release can execute the work."""
         return work.function in self.functions and work.pool in self.pools and work.team in self.teams
 
-    def misfit(self, function: str, values: Values) -> str | None:
+    def misfit(self, function: str, values: StoredArguments) -> str | None:
         """Return why a workflow of this release would refuse its arguments or lose a part of them."""
         return self.parameters[function].misfit(values) if function in self.parameters else None
 
@@ -115,7 +115,7 @@ class Releases:
         """Return whether this release is newer than the current one, and was never activated."""
         return release.activated_at is None and release.created_at > self.related(release)[0].created_at
 
-    def candidates(self, work: Work, values: Values | None = None) -> Iterator[Release]:
+    def candidates(self, work: Work, values: StoredArguments | None = None) -> Iterator[Release]:
         """Yield the releases that take the arguments: the current one, those with workers, and then the others.
 
         Arguments that no release takes are not old ones, so all releases are candidates for them.
@@ -132,7 +132,7 @@ class Releases:
         if not has_taker:
             yield from (*ready, *stopped)
 
-    def needed_by(self, work: Work, values: Values) -> list[Release]:
+    def needed_by(self, work: Work, values: StoredArguments) -> list[Release]:
         """Return the release that a start goes to; for encrypted arguments, all that it may go to."""
         candidates = self.candidates(work, values)
         if (first := next(candidates, None)) is None:

@@ -57,7 +57,7 @@ class Update(Generic[P, R]):
         )
         return function
 
-    def validate(self, values: data.Values) -> None:
+    def validate(self, values: data.Arguments) -> None:
         """Call the validator with the arguments that the update will get. Raises its exceptions."""
         assert self.check is not None
         rules = chapter_rules.get()
@@ -152,7 +152,7 @@ def _package(value: Any) -> str:
     return str(value.__name__ if isinstance(value, ModuleType) else value.__module__).partition(".")[0]
 
 
-def call(function: Function, values: data.Values) -> Any:
+def call(function: Function, values: data.Arguments) -> Any:
     """Call a function with packed arguments; return its result or coroutine. Raises TypeError, ValueError."""
     args, kwargs = data.unpack(function, values)
     return function(*args, **kwargs)

@@ -21,7 +21,7 @@ from tocsin import clock
 from tocsin.config.queues import app_release
 from tocsin.config.settings import Settings
 from tocsin.errors import ShardUnavailableError
-from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Release, Releases, Values, Work
+from tocsin.model.release import BUILT_IN, REFRESH_SECONDS, Release, Releases, StoredArguments, Work
 from tocsin.model.tasks.celery_task import is_step_of_canvas
 from tocsin.model.tasks.task_kinds import ACTIVITY, WORKFLOW
 from tocsin.store.attempts.records import Claimed
@@ -60,14 +60,14 @@ class Placement:
         self._work = Work(
             task["args"][1] if self._is_query else task["name"], claimed.pool, claimed.namespace
         )
-        self._values: Values | None = None  # of the chapter, once it is read
+        self._values: StoredArguments | None = None  # of the chapter, once it is read
         own = registered.get(settings.release)
         self.own = own if own and (claimed.release or registered.having(self._work)) else None
         self.is_open = (
             self.own is not None and not claimed.is_pinned
         )  # another release may still get the workflow
 
-    def admit(self, first_event: Values) -> None:
+    def admit(self, first_event: StoredArguments) -> None:
         """Raise OtherReleaseError unless this release is the one to try the chapter of this first event."""
         if self.own is None or not self.is_open:
             return
@@ -93,7 +93,7 @@ class Placement:
             (other.name for other in candidates[candidates.index(self.own) + 1 :] if other.workers), None
         )
 
-    def successor(self, values: Values) -> str | None:
+    def successor(self, values: StoredArguments) -> str | None:
         """Return the release that executes the next chapter, if that is another one; any thread."""
         own, function = self.own, self._work.function
         current = next(iter(self._releases.having(self._work)), own)

@@ -84,12 +84,6 @@ class Days(NamedTuple):
         """Return the days of both sets."""
         return _merged(frozenset(self.ranges + other.ranges))
 
-    def widened(self) -> Days:
-        """Add the neighbouring days, which may have the parents and children of these days' runs."""
-        return _merged(
-            frozenset((max(first - 1, _FIRST_DAY), min(end + 1, _END_DAY)) for first, end in self.ranges)
-        )
-
     def bind(self, statement: str) -> str:
         """Return the statement with a condition for these days in the place of each `ON_DAYS(column)`.
 

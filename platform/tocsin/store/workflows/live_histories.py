@@ -11,7 +11,7 @@ from psycopg import Connection
 
 from tocsin.clock import to_micros
 from tocsin.ids import RunKey
-from tocsin.model.release import Values
+from tocsin.model.release import StoredArguments
 from tocsin.store.run_sql.large_values import WHOLE_TASK
 from tocsin.store.shards.arrays import array, key_arguments
 from tocsin.store.shards.day_ranges import Days, read_in_groups
@@ -59,7 +59,7 @@ class LiveHistory:
     release: str | None
     events: list[tuple[int, Event]] = field(default_factory=list)
     has_more: bool = False
-    arguments: Values | None = None  # of a workflow without events
+    arguments: StoredArguments | None = None  # of a workflow without events
 
 
 def count(conn: Connection[Any], namespace: str, held: list[int] | None) -> int:

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 from psycopg import Connection
 
 from tocsin.model.merge import overlay
-from tocsin.model.release import Releases, Values, Work
+from tocsin.model.release import Releases, StoredArguments, Work
 from tocsin.model.tasks.task_kinds import WORKFLOW
 from tocsin.store.cluster.releases import Worker
 from tocsin.store.run_sql.large_values import WHOLE_TASK
@@ -114,7 +114,7 @@ def total(needs: Sequence[Need]) -> list[Need]:
     ]
 
 
-def arguments_of(task: dict[str, Any], patches: Sequence[dict[str, Any]] | None) -> Values:
+def arguments_of(task: dict[str, Any], patches: Sequence[dict[str, Any]] | None) -> StoredArguments:
     """Return `args` and `kwargs` of a workflow that has not begun."""
     document = {"task": task_from_text(task)}
     for patch in patches or ():

@@ -80,7 +80,7 @@ class ReadOnly(Enum):
 class ContinueAsNew(BaseException):
     """Raised by `workflow.continue_as_new` to restart the workflow with these arguments."""
 
-    def __init__(self, values: data.Values) -> None:
+    def __init__(self, values: data.Arguments) -> None:
         super().__init__("the workflow continues as new")
         self.values = values
 
@@ -374,7 +374,7 @@ class Decisions(ABC):
     # Activities, children and tasks of other kinds.
 
     def activity(
-        self, request: Activity[..., Any], values: data.Values, payload: Payload | None = None
+        self, request: Activity[..., Any], values: data.Arguments, payload: Payload | None = None
     ) -> asyncio.Future[Any]:
         """Request an activity. `payload` is that of its arguments."""
         options, definition = request.options, activities.get(request.name)
@@ -432,7 +432,7 @@ class Decisions(ABC):
         return future
 
     def child(
-        self, request: Workflow[..., Any], values: data.Values, *, awaited: bool
+        self, request: Workflow[..., Any], values: data.Arguments, *, awaited: bool
     ) -> asyncio.Future[Any]:
         """Request a child workflow."""
         if awaited:
@@ -447,14 +447,14 @@ class Decisions(ABC):
         self.last_run_id = self._record.ids.get(seq, {}).get("runId") or own_run_id(self.run_id, seq)
         return self.loop.create_future()
 
-    async def start_child(self, request: Workflow[..., Any], values: data.Values) -> ChildHandle[Any]:
+    async def start_child(self, request: Workflow[..., Any], values: data.Arguments) -> ChildHandle[Any]:
         """Request a child workflow, and return its handle."""
         handle = self._await_child(request, values, children.with_handle(request.options))
         await messaging.wait_for_start(self, handle, self._seq)
         return handle
 
     def _await_child(
-        self, request: Workflow[..., Any], values: data.Values, options: WorkflowOptions
+        self, request: Workflow[..., Any], values: data.Arguments, options: WorkflowOptions
     ) -> ChildHandle[Any]:
         fields = {
             "name": request.name,
@@ -773,7 +773,7 @@ class Decisions(ABC):
         if not self.rules.records_defaults:
             return data.unpack(function, values)
 
-        def complete() -> data.Values:
+        def complete() -> data.Arguments:
             return data.pack(function, *data.unpack(function, values))
 
         recorded = self._record.note_after(self._input_number, self._seq + 1)

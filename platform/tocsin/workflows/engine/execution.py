@@ -95,7 +95,7 @@ class Execution(Decisions):
         self.began = self.began_before = 1  # numbers of the first events of this chapter and the previous one
         self.chapter_bytes = 0
         # Returns the other release that executes a next chapter with these arguments.
-        self.find_successor: Callable[[data.Values], str | None] | None = None
+        self.find_successor: Callable[[data.Arguments], str | None] | None = None
         self.successor: str | None = None  # that chapter has begun, so this execution has `ended`
         self.arguments_error: str | None = None  # why the function has refused the arguments of the chapter
         self.was_handed_over = False  # another release has begun the chapter
@@ -106,7 +106,7 @@ class Execution(Decisions):
         super()._clear(now)
         self._context.run(caller.set, self)
         self._main: asyncio.Task[Any] | None = None
-        self._next_values: data.Values | None = None  # arguments of the next chapter
+        self._next_values: data.Arguments | None = None  # arguments of the next chapter
         self._code: _Code | None = None
         self._cancelled: str | None = None
         self._cancel_next: str | None = None  # request that the code has not received yet
@@ -768,7 +768,7 @@ class Execution(Decisions):
     def _waits_for_handlers(self) -> bool:
         return not self.mailbox.all_handlers_finished and bool(self._pending or self._timers)
 
-    def _continue(self, values: data.Values) -> None:
+    def _continue(self, values: data.Arguments) -> None:
         waiting = self.mailbox.end_chapter()
         optional_fields: dict[str, Any] = {
             "workflowId": self.workflow_id,

@@ -68,7 +68,7 @@ class Flow(Generic[R]):
     def __init__(
         self,
         workflow: Workflow[..., R],
-        values: data.Values,
+        values: data.Arguments,
         stand_ins: Mapping[str, Callable[..., Any]],
         order: random.Random | None,
         now: datetime = START,

@@ -34,7 +34,7 @@ class SimulatedRun:
     run_id: str
     workflow_id: str
     workflow: Workflow[..., Any]
-    values: data.Values
+    values: data.Arguments
     options: StartOptions
     created_at: datetime
     parent: SimulatedRun | None = None

@@ -67,7 +67,7 @@ class Simulation:
     def start(
         self,
         workflow: Workflow[..., Any],
-        values: data.Values,
+        values: data.Arguments,
         options: StartOptions,
         workflow_id: str,
         **fields: Any,

@@ -34,11 +34,11 @@ from tocsin.workflows.values.refusals import Place, refuse_secrets
 from tocsin.workflows.values.refusals import is_accepted as is_accepted
 from tocsin.workflows.values.signatures import Signature, signature_of
 
-Values = dict[str, Any]  # {"args": […], "kwargs": {…}}
+Arguments = dict[str, Any]  # {"args": […], "kwargs": {…}}
 _CONTAINERS = (list, dict, set, frozenset, tuple)
 
 
-def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
+def pack(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
     """Return the arguments of a call as JSON. Raises TypeError if the function does not accept them, NotJsonError."""
     return encode_arguments(function, args, kwargs).fields
 
@@ -90,7 +90,7 @@ def encode_arguments(function: Callable[..., Any], args: Sequence[Any], kwargs: 
     return Payload(fields, texts, signature, [bound])
 
 
-def pack_untyped(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Values:
+def pack_untyped(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
     """Return the arguments of a call by name as plain JSON. Raises NotJsonError."""
     values = {"args": to_json(list(args)), "kwargs": to_json(dict(kwargs))}
     if chapter_rules.get().refuses_lost_parts:
@@ -135,7 +135,7 @@ def _each(signature: Signature, name: str, change: Callable[[Any], Any], value: 
 # Chapters without `checks_round_trip`. Their code may have caught these errors, so the texts must stay the same.
 
 
-def _pack_unchecked(signature: Signature, bound: inspect.BoundArguments) -> Values:
+def _pack_unchecked(signature: Signature, bound: inspect.BoundArguments) -> Arguments:
     values = {"args": to_json(bound.args), "kwargs": to_json(bound.kwargs)}
     for name, value in bound.arguments.items():
         if not is_simple(value):
