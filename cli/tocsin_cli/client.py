@@ -203,7 +203,14 @@ class Client:
         else:
             timed_out = error.code == "timeout"
             message = f"{self.url} {'did not respond in time' if timed_out else 'cannot be reached'}"
-            fix = "start a server with `tocsin dev`, or set --server or TOCSIN_API_URL to yours"
+            # `tocsin dev` has a database of its own, which lacks the jobs of a user's beat.
+            has_database = bool(os.environ.get("TOCSIN_DATABASE_URL"))
+            start = (
+                "the API for your database with `tocsin api`"
+                if has_database
+                else "a server with `tocsin dev`"
+            )
+            fix = f"start {start}, or set --server or TOCSIN_API_URL to yours"
             if timed_out and not error.request.startswith("GET "):
                 fix = "the server may have made the change, or a part of it; check that, then repeat the command"
             if "WRONG_VERSION_NUMBER" in str(error) or "record layer" in str(error).lower():

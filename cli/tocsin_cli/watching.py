@@ -11,10 +11,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 from tocsin.clock import monotonic
-from tocsin.model.status import FINAL
+from tocsin.model.status import FINAL, Reason
 from tocsin_cli.client import LOST_SECONDS, Client, run_path
 from tocsin_cli.exits import ExitCode
 from tocsin_cli.failures import Failure, note
@@ -26,6 +27,7 @@ from tocsin_cli.views.times import span
 _FIRST_WAIT = 0.1
 _MAX_WAIT = 1.0
 _EXPLAIN_SECONDS = 10.0  # time without a change, after which the cause is requested
+_UNSERVED_SECONDS = 1.5  # in which a new run usually reaches a worker that has its code
 
 
 def follow(
@@ -37,13 +39,20 @@ def follow(
     reported_state: object = None
     reported_attempt = 0  # number of the last failed attempt that was reported
     reported_fixes: set[str] = set()
+    passed_on_error = ""  # while workers pass the run on
     wait, explain_at = _FIRST_WAIT, start
+    unserved_check_at = start + _UNSERVED_SECONDS
     while True:
         run = _poll(client, path, lost_for=monotonic() - last_response)
         if run is not None:
             last_response = monotonic()
             state = (run["status"], run.get("attempt"), run.get("progress"), run.get("progressNote"))
-            if state != reported_state:
+            if error := _passed_on_error(run):
+                if error != passed_on_error:
+                    note(clean(f"waiting for another worker: {error}"))
+                passed_on_error, reported_state = error, None
+            elif state != reported_state and not (passed_on_error and _is_on_its_way(run)):
+                passed_on_error = ""
                 reported_state, wait, explain_at = state, _FIRST_WAIT, last_response + _EXPLAIN_SECONDS
                 for failed_attempt in _unreported_failures(run, reported_attempt):
                     report(failed_attempt)
@@ -51,7 +60,10 @@ def follow(
                 reported_attempt = (run.get("attempt") or 0) - (run["status"] != "scheduled")
             if run["status"] in FINAL:
                 return run
-            if last_response >= explain_at:
+            if last_response >= unserved_check_at and run["status"] == "queued":
+                unserved_check_at = inf
+                _explain(client, path, reported_fixes, code="no_worker")
+            if last_response >= explain_at and not passed_on_error:
                 explain_at = last_response + _EXPLAIN_SECONDS
                 _explain(client, path, reported_fixes)
         if timeout is not None and monotonic() - start + wait > timeout:
@@ -60,11 +72,45 @@ def follow(
         wait = min(wait * 1.5, _MAX_WAIT)
 
 
-def _explain(client: Client, path: str, reported_fixes: set[str]) -> None:
-    """Report each cause of the run's wait that the user can remove, once."""
+def warn_if_unserved(client: Client, run: dict[str, Any]) -> None:
+    """Watch a new run until a worker executes it, and warn if no worker seems to have its code."""
+    path, deadline = run_path(run["runId"]), monotonic() + _UNSERVED_SECONDS
+    passed_on_error, wait = "", _FIRST_WAIT / 4
+    with suppress(Failure):  # the run has been started, whatever happens here
+        while monotonic() < deadline:
+            time.sleep(wait)
+            wait = min(wait * 2, _FIRST_WAIT * 2)
+            previous, run = run, client.get(path)
+            passed_on_error = _passed_on_error(run) or passed_on_error
+            is_executed = run["status"] == previous["status"] == "running" and not passed_on_error
+            if is_executed or not (_is_on_its_way(run) or _passed_on_error(run)):
+                return
+        if passed_on_error:
+            note(clean(f"warning: no worker has taken the workflow yet: {passed_on_error}"))
+        elif run["status"] == "queued":
+            _explain(client, path, set(), code="no_worker")
+
+
+def _passed_on_error(run: dict[str, Any]) -> str:
+    """Return why a worker has left the run to another one, if that is its state."""
+    is_passed_on = run["status"] == "scheduled" and run.get("reason") == Reason.RESUMED
+    return (run.get("error") or "") if is_passed_on else ""
+
+
+def _is_on_its_way(run: dict[str, Any]) -> bool:
+    """Return whether the run is due and shows no sign of its code yet."""
+    if run["status"] == "scheduled":
+        return not run.get("attempt") and not run.get("reason")
+    return (
+        run["status"] in ("queued", "running") and run.get("progress") is None and not run.get("progressNote")
+    )
+
+
+def _explain(client: Client, path: str, reported_fixes: set[str], code: str | None = None) -> None:
+    """Report each cause of the run's wait that the user can remove, once; with `code`, only that cause."""
     with suppress(Failure):
         for cause in client.get(f"{path}/why")["causes"]:
-            if cause["fix"] and cause["fix"] not in reported_fixes:
+            if cause["fix"] and cause["fix"] not in reported_fixes and code in (None, cause["code"]):
                 reported_fixes.add(cause["fix"])
                 note(clean(f"{cause['detail']} {cause['fix']}"))
 

@@ -44,6 +44,9 @@ _INTEGER = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,299})")  # as many digits as the 
 _FLOAT = re.compile(r"[-+]?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]{1,3})?")
 _DOCUMENT = re.compile(r"^(?=---(?:\s|$))", re.MULTILINE)  # never inside a value (YAML 1.2, 9.1.2)
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|[\w.+-]++|[][{}\n]')
+_JSON_STRING = r'"(?:[^"\\]++|\\.)*+"?'
+_JSON_COMMENT = re.compile(rf"({_JSON_STRING})|//[^\n]*+|/\*.*?(?:\*/|\Z)", re.DOTALL)
+_TRAILING_COMMA = re.compile(rf"({_JSON_STRING})|,(?=\s*+[]}}])")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 # A key with a value that starts with a special character of YAML, up to a comment or the next key in braces.
 _UNQUOTED = re.compile(r"""([\w.-]+): +([*@%`][^"\\]*?) *(?:$| #|\}|, *[\w.-]+:)""")
@@ -153,6 +156,12 @@ def _read(text: str, line_offset: int) -> tuple[list[Document], YamlError | None
     """Parse the documents up to the first fatal error. `line_offset` is the number of lines before the text."""
     if _is_json(text):
         events = _json_events(text, line_offset)
+    elif comment := _json_comment(text):
+        line, line_start = text.count("\n", 0, comment.start()), text.rfind("\n", 0, comment.start())
+        place = Place(line_offset + line + 1, comment.start() - line_start)
+        return [], YamlError(
+            place, "JSON does not allow comments", "remove the comment, or begin it with # as in YAML"
+        )
     elif len(text) > _LIBYAML_LENGTH and (parsed := _read_with_libyaml(text, line_offset)) is not None:
         return parsed, None
     else:
@@ -183,6 +192,16 @@ def _is_json(text: str) -> bool:
     except (ValueError, RecursionError):
         return False
     return bool(text)
+
+
+def _json_comment(text: str) -> re.Match[str] | None:
+    """Return the first comment of a text that is otherwise JSON. YAML would read it as part of a key or value."""
+    if not text.lstrip().startswith(("{", "[", "/")):
+        return None
+    comment = next((match for match in _JSON_COMMENT.finditer(text) if match[1] is None), None)
+    return (
+        comment if comment and _is_json(_TRAILING_COMMA.sub(r"\1", _JSON_COMMENT.sub(r"\1", text))) else None
+    )
 
 
 def _json_events(text: str, line_offset: int) -> Iterator[Event]:
@@ -372,6 +391,12 @@ def _explain(error: yaml.MarkedYAMLError, text: str, line_offset: int) -> YamlEr
     place = Place(line_offset + mark.line + 1, mark.column + 1) if mark else Place(line_offset + 1, 1)
     problem = (error.problem or "this is not valid YAML").replace("\n", " ")
     lines = text.splitlines()
+    for number, line in enumerate(lines):
+        if line.startswith(("```", "~~~")):
+            fix = f"remove the lines with {line[:3]}, and any text around them"
+            return YamlError(
+                Place(line_offset + number + 1, 1), "the text is inside a Markdown code fence", fix
+            )
     for number, line in enumerate(lines[: mark.line + 1 if mark else None]):
         if match := _NO_BREAK.match(line):
             place = Place(line_offset + number + 1, match.end())

@@ -157,6 +157,7 @@ def start(
 ) -> int:
     """Start a workflow."""
     from tocsin_cli.commands.run import show_result
+    from tocsin_cli.watching import warn_if_unserved
     from tocsin_cli.workflow_arguments import context_of, decrypt, first_messages, values
 
     body: dict[str, Any] = {"workflow": workflow, "args": values(args)}
@@ -176,6 +177,8 @@ def start(
             terminal.print_warning(warning)
         if update is not None:
             _print_answer(client, workflow=run["jobName"], request=run)
+        elif not wait and delay is None:
+            warn_if_unserved(client, run)
         code = show_result(client, run, wait=wait, timeout=timeout, output=output, time=time)
         if wait and code == ExitCode.OK:
             result = decrypt(json.loads(client.get(_path(client, run["runId"]))["output"]["text"]))

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
+import shutil
 import sys
 from collections import Counter
 from dataclasses import dataclass, field
@@ -91,6 +93,7 @@ class Banner:
     data: Path | None
     samples: tuple[str, ...]
     celery_app: str = ""
+    activation_script: Path | None = None
 
     def text(self) -> str:
         """Return the banner as text."""
@@ -114,6 +117,8 @@ class Banner:
             lines.append(f"  Celery   beat of {self.celery_app}, which sends to the broker of that app")
         if self.samples:
             lines.append(f"  Jobs     {', '.join(self.samples)}")
+        if self.activation_script:
+            lines.append(f"First . {shlex.quote(str(self.activation_script))}")
         if self.port != 7420:
             lines.append(f"First export TOCSIN_API_URL={self.api}")
         job = (
@@ -140,6 +145,15 @@ class Banner:
             "samples": list(self.samples),
         }
         return json.dumps(body)
+
+
+def activation_script() -> Path | None:
+    """Return the script that gives a second terminal the command `tocsin`; None if every shell has it."""
+    script, command = Path(sys.prefix, "bin", "activate"), shutil.which("tocsin")
+    is_linked = (
+        command is not None and Path(command).parent != script.parent == Path(command).resolve().parent
+    )
+    return script if script.exists() and not is_linked else None
 
 
 def since_start(postgres: EmbeddedPostgres) -> str:

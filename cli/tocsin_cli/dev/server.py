@@ -33,7 +33,7 @@ from tocsin.clock import monotonic
 from tocsin.security.egress import LOOPBACK
 from tocsin_cli.client import Client
 from tocsin_cli.dev import console, demo, reloading
-from tocsin_cli.dev.console import Banner, Console
+from tocsin_cli.dev.console import Banner, Console, activation_script
 from tocsin_cli.dev.declared_jobs import declared_jobs, delete_obsolete_jobs
 from tocsin_cli.dev.policy import permissions
 from tocsin_cli.dev.ports import first_free, url
@@ -189,6 +189,7 @@ class DevServer:
                 data=options.data,
                 samples=samples,
                 celery_app=options.celery_app,
+                activation_script=activation_script(),
             )
         )
 

@@ -98,7 +98,7 @@ class TraceSettings(BaseSettings):
     traces: str = Field(
         "",
         description="Address of an OpenTelemetry collector for OTLP over HTTP, such as `http://collector:4318`; "
-        "`/v1/traces` is added if it is missing. Empty: no traces. Needs `pip install 'tocsin[otel]'`; "
+        "`/v1/traces` is added if it is missing. Empty: no traces. Needs tocsin's extra `otel`; "
         "docs/operation/monitoring.md.",
     )
     traces_ratio: float = Field(
@@ -121,7 +121,9 @@ class TraceSettings(BaseSettings):
         if url.scheme not in ("http", "https") or not url.hostname:
             raise ValueError("must be the collector's address, such as http://collector:4318")
         if not _installed():
-            raise ValueError("traces need OpenTelemetry: run pip install 'tocsin[otel]', or leave it empty")
+            raise ValueError(
+                "traces need OpenTelemetry: install tocsin with its extra `otel`, or leave it empty"
+            )
         return value if url.path.rstrip("/").endswith("/traces") else f"{value.rstrip('/')}/v1/traces"
 
 

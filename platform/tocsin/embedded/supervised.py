@@ -144,5 +144,5 @@ def find_in_wheel(package: str, distribution: str, pattern: str) -> Path:
         for path in sorted(Path(root).glob(pattern)):
             return path
     raise EmbeddedServerError(
-        f"{distribution} is not installed for this system; run: pip install 'tocsin[dev]'"
+        f"{distribution} is not installed for this system; install tocsin with its extra `dev`"
     )

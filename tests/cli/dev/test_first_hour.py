@@ -9,7 +9,9 @@ import pytest
 import redis
 
 from tests.cli.dev.dev_process import Dev
+from tests.support.command_line import tocsin
 from tests.support.patience import PATIENCE, eventually
+from tests.support.ports import reserve_port
 from tocsin.embedded import EmbeddedBroker
 
 pytestmark = pytest.mark.integration
@@ -72,3 +74,40 @@ def test_history_shows_arguments_as_they_were_typed(dev: Dev) -> None:
         "[true, 1.10]"
         in eventually(lambda: re.findall("started .*", dev.cli("workflow", "history", "typed").out))[0]
     )
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        (("onboarding.onboard",), "add its module to TOCSIN_WORKFLOWS"),
+        (("a.b", "--pool", "gpu"), "Start a worker"),
+    ],
+)
+def test_start_says_that_no_worker_has_the_workflow(
+    dev: Dev, arguments: tuple[str, ...], advice: str
+) -> None:
+    started = dev.cli("workflow", "start", *arguments, "-o", "name")
+    watched = dev.cli("run", "watch", started.out.strip(), "--timeout", "4s")
+    dev.cli("workflow", "terminate", started.out.strip(), "--yes")
+    assert (started.code, started.err.count(advice), watched.err.count(advice)) == (0, 1, 1)
+    assert "failed" not in watched.err
+
+
+def test_start_of_a_known_workflow_gives_no_warning(dev: Dev) -> None:
+    started = dev.cli("workflow", "start", "sample_workflows.approval", "contract")
+    assert (started.code, len(started.err.splitlines())) == (0, 1)
+
+
+@pytest.mark.slow
+def test_waiting_for_a_job_says_that_no_worker_has_its_function(dev: Dev, tmp_path: Path) -> None:
+    (tmp_path / "job.yaml").write_text("name: unknown-function\ntask: {function: {name: reports.daily}}\n")
+    assert dev.cli("apply", "--yes", str(tmp_path / "job.yaml")).code == 0
+    assert "TOCSIN_FUNCTIONS" in dev.cli("job", "run", "unknown-function", "--wait", "--timeout", "5s").err
+
+
+@pytest.mark.parametrize(
+    ("database", "command"), [("", "tocsin dev"), ("postgresql://db/tocsin", "tocsin api")]
+)
+def test_unreachable_server_names_the_command_that_starts_it(database: str, command: str) -> None:
+    url = f"http://127.0.0.1:{reserve_port()}"
+    assert f"`{command}`" in tocsin("job", "list", TOCSIN_API_URL=url, TOCSIN_DATABASE_URL=database)[2]
