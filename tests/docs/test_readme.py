@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import runpy
+import shutil
+import subprocess
 import sys
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -14,6 +17,7 @@ from redis import Redis
 from tests.support.manual import blocks
 from tests.support.paths import ROOT
 from tests.support.patience import PATIENCE
+from tests.support.ports import reserve_port
 from tests.support.processes import Process
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres
 from tocsin.embedded.postgres import USER
@@ -28,11 +32,43 @@ app.conf.beat_schedule = {"tick": {"task": "proj.tick", "schedule": 1}}
 """
 
 
+def commands(word):
+    """Return the console block that contains this word, as a script."""
+    (block,) = (block for block in blocks(README, "console") if word in block)
+    return block.replace("$ ", "")
+
+
+def installed_checkout(directory):
+    """Give a directory the Makefile, and an environment that `make dev` takes as installed."""
+    shutil.copy(ROOT / "Makefile", directory)
+    (directory / ".venv").mkdir()
+    (directory / ".venv/bin").symlink_to(Path(sys.executable).parent)
+    for name in ("pyproject.toml", "constraints.txt", ".venv/.dev"):
+        (directory / name).touch()
+
+
+@pytest.mark.integration
+@pytest.mark.slow
+def test_workflow_example_reaches_its_first_step(tmp_path):
+    installed_checkout(tmp_path)
+    (name,) = re.findall(r"Save it as `(.*?)`", README.read_text())
+    (tmp_path / name).write_text(blocks(README, "python")[0])
+    port = reserve_port()
+    env = {"ARGS": f"--port {port}", "MAKEFLAGS": ""}
+    with Process(["sh", "-ec", commands("TOCSIN_WORKFLOWS")], env=env, cwd=tmp_path) as first_terminal:
+        script = first_terminal.wait_for_line(r"^First \. (.*)")[1]
+        assert Path(script).samefile(tmp_path / ".venv/bin/activate")
+        first_terminal.wait_for_line("^For development only")
+        env = {"PATH": os.defpath, "TOCSIN_API_URL": f"http://127.0.0.1:{port}"}
+        subprocess.run(["sh", "-ec", commands("workflow start")], env=env, cwd=tmp_path, check=True)
+        first_terminal.wait_for_line("welcome to ada@example.com")
+
+
 @pytest.mark.integration
 @pytest.mark.slow
 def test_beat_example_sends_a_task_from_an_empty_database(tmp_path):
     (tmp_path / "proj.py").write_text(PROJECT)
-    script = blocks(README, "console")[0].replace("$ ", "")
+    script = commands("celery -A")
     with (
         EmbeddedPostgres() as server,
         EmbeddedBroker() as broker,
