@@ -38,11 +38,7 @@ def _for_site(page: Path) -> str:
     # Only GitHub drops the backslash of a bar within code in a table.
     text = re.sub(r"(?m)^\|.*", lambda row: re.sub(r"`[^`]*`", _without_escapes, row[0]), page.read_text())
     # Users search for the product, not for its development or its past.
-    is_searched = page.parent.name != "internals" and page.name not in (
-        "CHANGELOG.md",
-        "CONTRIBUTING.md",
-        "bodies.md",
-    )
+    is_searched = page.parent.name != "internals" and page.name not in ("CHANGELOG.md", "CONTRIBUTING.md")
     return text if is_searched else f"---\nsearch:\n  exclude: true\n---\n\n{text}"
 
 

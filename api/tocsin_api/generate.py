@@ -1,4 +1,4 @@
-"""`python -m tocsin_api.generate DOCS`: write openapi.json, and the pages of operations, bodies and errors."""
+"""`python -m tocsin_api.generate DOCS`: write openapi.json, and the page of errors."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import sys
 from pathlib import Path
 
-from tocsin_api.openapi import reference
 from tocsin_api.openapi.specification import document
 from tocsin_api.problem_types import TYPES, ProblemType
 
@@ -22,8 +21,6 @@ def files() -> dict[str, str]:
     return {
         "openapi.json": json.dumps(document(), indent=2, ensure_ascii=False) + "\n",
         "errors.md": errors_page(),
-        "operations.md": reference.operations_page(document()),
-        "bodies.md": reference.bodies_page(document()),
     }
 
 

@@ -11,8 +11,10 @@ _FOLDERS = ("start", "guides", "operation", "reference")  # in the order of pref
 # Former pages, whose names remain topics of `tocsin help`, and the pages that have their content.
 _MERGED_PAGES = {
     "guides/running-again": "guides/backfills",
+    "reference/bodies": "reference/api",
     "reference/celery-steps": "reference/celery-task-rules",
     "reference/database-rules": "reference/server-requirements",
+    "reference/operations": "reference/api",
     "reference/process-tasks": "reference/task-kinds",
     "reference/temporal-and-dbos": "start/comparison",
 }
