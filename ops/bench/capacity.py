@@ -14,7 +14,8 @@ from typing import Any
 
 from simulation import Station, lateness, percentile
 
-from tocsin.config.settings import MAX_SPREAD, SLOTS_PER_TARGET, Settings
+from tocsin.config.queues import MAX_SPREAD
+from tocsin.config.settings import SLOTS_PER_TARGET, Settings
 
 # Fraction of PostgreSQL's work per run that is spent on firing. Measured: a run that is already queued costs 76 µs,
 # compared with 186 µs from trigger to completion.

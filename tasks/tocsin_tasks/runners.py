@@ -5,6 +5,7 @@ Modules that only some workers need are imported in the functions. `model/tasks/
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from tocsin.config.settings import Settings
@@ -86,7 +87,7 @@ def slot_groups(
 
         return {COMMAND: SlotGroup(worker, COMMAND, slots[COMMAND], {COMMAND: CommandRunner(settings)})}
     admission = slots[""].admission
-    handshakes = HandshakeQueue(admission.set_congested, worker.has_peers.is_set)
+    handshakes = HandshakeQueue(partial(admission.set_congested, "http"), worker.has_peers.is_set)
     http = HttpRunner(settings, on_limit=admission.set_limit, handshakes=handshakes)
     runners: dict[str, Runner] = {
         "http": http,

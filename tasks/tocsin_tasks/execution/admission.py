@@ -93,7 +93,7 @@ class Admission:
         self._lowered_limits: dict[str, int] = {}  # by target
         self._usage: dict[str, _Usage] = {}  # by target
         self._is_available = True
-        self.is_congested = False
+        self._congested_kind: str | None = None
         self._returning: deque[asyncio.Future[None]] = deque()
         self._watchers: set[asyncio.Event] = set()
 
@@ -101,6 +101,11 @@ class Admission:
     def free(self) -> int:
         """Number of free slots."""
         return max(0, self._free) if self._is_available else 0
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether calls wait long for connections; see `set_congested`."""
+        return self._congested_kind is not None
 
     def room(self, queue: str, kind: str) -> int:
         """Return the number of slots that are free for the runs of this queue and kind."""
@@ -122,7 +127,7 @@ class Admission:
             for rank in range(rank_of(queue) + 1):
                 if usage.by_rank[rank] >= limits[rank]:
                     return False
-        if self.is_congested and kind == "http" and self._is_crowded(usage, rank_of(queue)):
+        if kind == self._congested_kind and self._is_crowded(usage, rank_of(queue)):
             return False
         has_share = usage.by_rank[0] < SLOTS_PER_FREE_SLOT * room
         return has_share and sum(usage.unconnected) < self._lowered_limits.get(target, inf)
@@ -204,9 +209,9 @@ class Admission:
             self._lowered_limits[target] = limit
         self._notify()
 
-    def set_congested(self, is_congested: bool) -> None:
-        """Admit only as many calls as will get a connection soon, so that other workers can take the others."""
-        self.is_congested = is_congested
+    def set_congested(self, kind: str, is_congested: bool) -> None:
+        """Admit only as many calls of this kind as will get a connection soon; other workers can take the rest."""
+        self._congested_kind = kind if is_congested else None
         self._notify()
 
     def has_long_queue(self) -> bool:

@@ -93,7 +93,7 @@ def test_congested_worker_admits_only_calls_that_get_a_connection_soon():
     for host in "abc":
         admission.set_connected(admission.admit(line(host)))
     waiting_call = admission.admit(line("d"))
-    admission.set_congested(True)
+    admission.set_congested("http", True)
     assert fill(admission, *map(line, "abcd")) == [64, 64, 64, 63]
     assert admission.has_long_queue()
     admission.watch(has_room := asyncio.Event())

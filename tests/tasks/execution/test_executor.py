@@ -16,6 +16,7 @@ from tocsin.model.status import Reason, RunStatus, Suspension
 from tocsin.store.attempts.records import Ending
 from tocsin.store.workflows.workflow_tasks import WorkflowTask
 from tocsin_tasks.execution import finisher
+from tocsin_tasks.execution.admission import CONGESTED_ATTEMPTS
 from tocsin_tasks.execution.attempts import LENT_PER_SLOT, Attempt, Stop
 from tocsin_tasks.execution.claimer import BACKLOG, STARTS_PER_ITERATION
 from tocsin_tasks.execution.outcome import (
@@ -247,6 +248,26 @@ async def test_success_yields_only_if_no_run_would_be_skipped(monkeypatch, next_
         go.set()
         await scene.ended(first, *others)
     assert (first.last.deferred_ms is not None) is is_deferred
+
+
+@on_a_loop
+async def test_congested_worker_leaves_further_runs_queued_until_the_congestion_ends() -> None:
+    async with Scene(slots=2000).working() as scene:
+        admission, go = scene.group.attempts.admission, asyncio.Event()
+
+        async def waits_for_a_connection(_: Attempt) -> Outcome:
+            await go.wait()
+            return Succeeded()
+
+        scene.runner.script = waits_for_a_connection
+        admission.set_congested("http", True)
+        runs = scene.queue(2 * CONGESTED_ATTEMPTS)
+        await scene.until(lambda: scene.path.claimer._lines.size == 0 and scene.path.claimer._lines)
+        assert sum(run.status is RunStatus.RUNNING for run in runs) < len(runs)
+        admission.set_congested("http", False)
+        await scene.until(lambda: all(run.status is RunStatus.RUNNING for run in runs))
+        go.set()
+        await scene.ended(*runs)
 
 
 @pytest.mark.slow

@@ -74,7 +74,7 @@ class Worker:
 
     def change_limit(self):
         self.admission.set_limit(self._chance.choice(TARGETS), self._chance.choice((None, None, 0, 1)))
-        self.admission.set_congested(self._chance.random() < 0.3)
+        self.admission.set_congested("http", self._chance.random() < 0.3)
 
     async def admit_all(self):
         await self.lines.maintain()
