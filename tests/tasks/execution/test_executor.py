@@ -260,11 +260,11 @@ async def test_congested_worker_leaves_further_runs_queued_until_the_congestion_
             return Succeeded()
 
         scene.runner.script = waits_for_a_connection
-        admission.set_congested("http", True)
+        admission.set_congested("", True)
         runs = scene.queue(2 * CONGESTED_ATTEMPTS)
         await scene.until(lambda: scene.path.claimer._lines.size == 0 and scene.path.claimer._lines)
         assert sum(run.status is RunStatus.RUNNING for run in runs) < len(runs)
-        admission.set_congested("http", False)
+        admission.set_congested("", False)
         await scene.until(lambda: all(run.status is RunStatus.RUNNING for run in runs))
         go.set()
         await scene.ended(*runs)
