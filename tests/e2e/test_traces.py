@@ -210,11 +210,11 @@ def test_flood_of_spans_is_cut(collector: Collector, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-def test_start_without_the_extra_names_the_package_to_install(tmp_path: Path) -> None:
+def test_start_without_the_extra_names_the_extra_to_install(tmp_path: Path) -> None:
     (tmp_path / "opentelemetry").mkdir()
     (tmp_path / "opentelemetry/__init__.py").touch()  # found first, and without an exporter
     env = {"PYTHONPATH": str(tmp_path), "TOCSIN_TRACES": "http://127.0.0.1:4318"}
     for command in (["tocsin_cli", "beat"], ["tocsin_tasks"]):
         with Process([sys.executable, "-m", *command], env=env) as process:
-            process.wait_for_line(r"TOCSIN_TRACES.*pip install 'tocsin\[otel\]'")
+            process.wait_for_line(r"TOCSIN_TRACES.*install tocsin with its extra `otel`")
             assert process.wait() != 0
