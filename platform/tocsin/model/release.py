@@ -56,8 +56,8 @@ class Release:
     def is_other_application(self, other: Release) -> bool:
         """Return whether each release has a workflow and a module that the other lacks."""
         return all(
-            own - others and others - own
-            for own, others in ((self.functions, other.functions), (self.modules, other.modules))
+            own_names - other_names and other_names - own_names
+            for own_names, other_names in ((self.functions, other.functions), (self.modules, other.modules))
         )
 
     @property
