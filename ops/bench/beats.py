@@ -109,7 +109,7 @@ def main() -> None:
             figures = [Figure(figure=f"{name}, lateness p99", value=seconds[name], unit="s", reference=reference, conditions=conditions)]  # fmt: skip
             if name == "tocsin":
                 loop = bare_loop(options.entries)
-                figures.append(Figure(figure="tocsin, compared with a loop", value=seconds[name], unit="s", reference=loop, conditions="reference: a loop of `apply_async`"))  # fmt: skip
+                figures.append(Figure(figure="a loop of `apply_async`, time", value=loop, unit="s"))
             report.write(figures)
 
 

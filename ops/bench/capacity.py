@@ -21,8 +21,8 @@ from tocsin.config.settings import SLOTS_PER_TARGET, Settings
 # compared with 186 µs from trigger to completion.
 FIRING = 0.6
 AVERAGE, PEAK, DAYS, JOBS = 2_000, 50_000, 30, 10_000_000
-SMALL, MIDNIGHT = 300, 5_000  # load of a single company: runs per second, and runs due at midnight
-LOW, HIGH = 100, 500  # runs per second that `spread.py` measures
+SMALL, MIDNIGHT = 500, 5_000  # load of a single company: runs per second, and runs due at midnight
+LOW = 100  # runs per second
 SLOTS = Settings.model_fields["worker_slots"].default
 GOAL = 2.0  # seconds within which 99 % of the peak's runs should start
 CALL_SECONDS = 0.5  # mean response time of the hosts in `witness.py`
@@ -160,7 +160,7 @@ def text(results: dict[str, Any]) -> str:
     head = _HEAD.format(jobs=values["plain, large burst, jobs"])
     return (
         head
-        + _cores(results)
+        + _cores(values)
         + _store(values)
         + _burst(values)
         + _serial(values)
@@ -169,15 +169,18 @@ def text(results: dict[str, Any]) -> str:
     )
 
 
-def _cores(results: dict[str, Any]) -> str:
-    """Render the table of cores for average loads: a line through the two highest measured rates."""
-    values = {row["figure"]: row["median"] for row in results["spread"]["figures"]}
+def steady_rates(values: dict[str, float]) -> list[int]:
+    """Return the runs per second that `spread.py` has measured, in ascending order."""
+    return sorted(int(figure.split()[0]) for figure in values if figure.endswith(" a second, lateness p99"))
+
+
+def _cores(values: dict[str, float]) -> str:
+    """Render the table of cores for average loads."""
 
     def cores(role: str, rate: int) -> float:
-        low, high = (
-            measured * values[f"{measured} a second, CPU of {role}"] / 1e6 for measured in (LOW, HIGH)
-        )
-        used: float = low + max(high - low, 0.0) * (rate - LOW) / (HIGH - LOW)
+        # A run costs less at a higher rate, so the nearest lower rate gives an upper bound.
+        measured = max(measured for measured in steady_rates(values) if measured <= rate)
+        used = rate * values[f"{measured} a second, CPU of {role}"] / 1e6
         return used * (REPLICAS if role == "rabbitmq" else 1) / BUSY
 
     rates = (LOW, SMALL, AVERAGE)
@@ -193,7 +196,16 @@ def _cores(results: dict[str, Any]) -> str:
 
 def _store(values: dict[str, float]) -> str:
     """Render the assumptions of the CPU table and the storage requirements."""
-    lines = [_STORE.format(busy=BUSY, replicas=REPLICAS, days=DAYS, average=AVERAGE, jobs=JOBS / 1e6)]
+    lines = [
+        _STORE.format(
+            busy=BUSY,
+            replicas=REPLICAS,
+            highest=steady_rates(values)[-1],
+            days=DAYS,
+            average=AVERAGE,
+            gigabytes=values["jobs and triggers with indexes"],
+        )
+    ]
     for shape in SHAPES:
         history, job, wal = (
             values[f"{shape}, large burst, {name}"]
@@ -201,7 +213,7 @@ def _store(values: dict[str, float]) -> str:
         )
         terabytes = AVERAGE * 86_400 * DAYS * history / 1e12
         lines.append(
-            f"| {shape} | {history:,.0f} bytes | {terabytes:.1f} TB | {math.ceil(terabytes)} | {job:,.0f} bytes | {JOBS * job / 1e9:.0f} GB |"
+            f"| {shape} | {history:,.0f} bytes | {terabytes:.1f} TB | {math.ceil(terabytes)} | {job:,.0f} bytes |"
             f" {wal:,.0f} bytes | {AVERAGE * 86_400 * wal / 1e9:,.0f} GB |\n"
         )
     return "".join(lines)
@@ -262,7 +274,8 @@ def measured(results: dict[str, Any]) -> list[tuple[str, int, tuple[float, float
 
 
 def _medians(results: dict[str, Any]) -> dict[str, float]:
-    return {row["figure"]: row["median"] for bench in ("shapes", "peak") for row in results[bench]["figures"]}
+    benches = ("size", "spread", "shapes", "peak")
+    return {row["figure"]: row["median"] for bench in benches for row in results[bench]["figures"]}
 
 
 def bound(seconds: float) -> str:
@@ -293,21 +306,20 @@ The table shows how many cores each component needs:
 _STORE = """
 - The counts keep the cores {busy:.0%} busy.
 - They assume that RabbitMQ keeps {replicas} copies of each message, and that each copy costs as much as the one that was measured.
-- The benchmark measures 100 and 500 runs a second. Its jobs send GET requests and have the overlap policy `skip`. The counts for other rates
-  are extrapolated linearly.
+- The benchmark measures up to {highest:,} runs a second. Its jobs send GET requests and have the overlap policy `skip`. At a higher rate, a run is assumed to cost the same.
 - Each additional node adds some load, because every node creates its runs in eight batches a second.
 - A retry costs PostgreSQL several times as much as a first attempt, because retries become due between these batches and are handled separately.
 
 ## Storage
 
 The table assumes {average:,} runs a second and {days} days of history. Sizes include indexes, and dead rows that vacuum has not yet removed
-after a burst. The stored responses of your targets need additional space.
+after a burst. The stored responses of your targets need additional space. [Ten million jobs](../internals/benchmarks.md#ten-million-jobs) took {gigabytes:.0f} GB.
 
 A [shard](scaling.md) is one PostgreSQL database. The table gives enough shards to keep each below a terabyte, so that you can back it up and
 restore it in time. Lowering `TOCSIN_RETENTION_DAYS` is cheaper than adding hardware.
 
-| jobs | a run | history | shards | a job | {jobs:.0f} million jobs | WAL of a run | WAL a day |
-|---|---:|---:|---:|---:|---:|---:|---:|
+| jobs | a run | history | shards | a job | WAL of a run | WAL a day |
+|---|---:|---:|---:|---:|---:|---:|
 """
 _PEAK = """
 The WAL (PostgreSQL's write-ahead log) grows faster after each checkpoint, because PostgreSQL then writes every changed page in full once.
@@ -327,7 +339,7 @@ database with {modest.cores} cores each. If {midnight:,} usual jobs are due at m
 [up to {host_slots}](../reference/task-kinds.md#slots). For a steady load on one host, you need at least *runs per second × seconds per call ÷ {host_slots}* worker processes.
 The figures below are for the hosts of the benchmark, for which a worker runs out of CPU before it runs out of slots.
 
-**The costs are measured, and the lateness is simulated.** No cluster of these sizes has been run.
+**The costs are measured, and the lateness is simulated.** No cluster of these sizes has been run: the simulation was [compared with measurements](#simulation-accuracy) only on two cores.
 In [the benchmark](../internals/benchmarks.md#the-peak), {burst:,.0f} of {jobs:,.0f} jobs were due together. It had {shards:.0f} shards, {nodes:.0f} nodes and {workers:.0f} workers on two cores,
 and a run cost {cpu:,.0f} µs of CPU. A quicker burst needs more connections, so the simulation assumes one [TLS handshake](scaling.md#bursts)
 of {handshake:.1f} ms for every {calls:.0f} runs. It includes the time to write the WAL, and leaves out networks.

@@ -159,19 +159,19 @@ def main() -> None:
         worker, conn = _worker(stack, env, "waiting"), stack.enter_context(connect(servers.database))
         meter = usage.Meter({"node": node.pid, "postgres": servers.postgres_pid})
         meter.start()
-        before, began = usage.resident(worker), time.monotonic()
+        began = time.monotonic()
         _caller(stack, env, f"repeat({count}, 0)").wait()
         while conn.execute("SELECT count(*) FROM delayed_tasks").fetchall()[0][0] < count:
             time.sleep(0.5)
         rate, cpu = count / (time.monotonic() - began), sum(meter.seconds().values())
         size = conn.execute("SELECT pg_total_relation_size('delayed_tasks')").fetchall()[0][0]
-        growth = (usage.resident(worker) - before) * 2**20 / count
         figures = [
             Figure(figure="taken in", value=rate, unit="tasks/s", conditions=conditions),
             Figure(figure="CPU of node and PostgreSQL to store", value=cpu / count * 1e6, unit="µs/task"),
             Figure(figure="disk", value=size / count, unit="B/task"),
-            Figure(figure="memory of the app's worker", value=growth, unit="B/task", reference=stock_bytes, conditions="reference: without the hook"),
-        ]  # fmt: skip
+            Figure(figure="memory of the app's worker", value=usage.resident(worker), unit="MiB"),
+            Figure(figure="further memory without the hook", value=stock_bytes, unit="B/task"),
+        ]
         figures += _measure_stream(stack, env, options.rate, options.seconds)
     report.write(figures)
 

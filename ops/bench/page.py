@@ -1,4 +1,4 @@
-"""Generator of docs/operation/performance.md (six answers), docs/internals/benchmarks.md (all figures) and docs/operation/capacity.md.
+"""Generator of docs/operation/performance.md (six answers), which also writes the pages of `all_figures.py` and `capacity.py`.
 
     python ops/bench/page.py
 
@@ -19,79 +19,11 @@ from pathlib import Path
 from typing import Any
 
 import capacity
+from all_figures import Results, number, origin, tables
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 _RESULTS = Path("internals", "figures.json")
 
-# Title and description of each benchmark, in page order.
-CHAPTERS = {
-    "clients": (
-        "Clients",
-        "An application starts a workflow of empty activities through each system's own client and waits for the result; with "
-        "asyncio unless threads are named. tocsin has one API process, one node and one worker. DBOS executes workflows in the "
-        "caller's process, on the same PostgreSQL. Temporal is its development server with a SQLite file and raised rate limits, "
-        "not a production cluster. CPU is that of all processes, for one call.",
-    ),
-    "backlog": (
-        "Backlog of workflows",
-        "An application starts many workflows of empty activities through each system's own client, without waiting for a result. "
-        "The time runs from the first start until the system's database shows that all have succeeded. tocsin has one API process, "
-        "one node and two workers, and receives the starts in batches. Absurd has two workers, and DBOS executes workflows in eight "
-        "threads of the application, all on the same PostgreSQL. CPU is that of all processes, for one workflow.",
-    ),
-    "values": (
-        "Values of applications",
-        "The same workflows in tocsin and in DBOS, each with its default settings and one executing process. The time runs "
-        "until the callers have all results.",
-    ),
-    "large-values": (
-        "Large values",
-        "Workflows are started concurrently, each with a list of small records that an activity receives and returns changed. "
-        "Memory is the peak of one process.",
-    ),
-    "beats": (
-        "Celery beat",
-        "The entries of a `beat_schedule`, or the rows of django-celery-beat, are due in the same minute. Only `celery beat` runs, on Redis "
-        "unless RabbitMQ is named. Lateness is measured at the app's queue.",
-    ),
-    "shapes": (
-        "Bursts",
-        "Jobs are created through the REST API and are all due in the same second. Their target measures the lateness. Each burst "
-        "is the first of one new node and one new worker. The CPU of a run is that of node, worker, PostgreSQL and RabbitMQ, "
-        "including their idle work and the node's planning before the burst.",
-    ),
-    "peak": (
-        "The peak",
-        "Of ten million jobs on two shards, 50,000 usual jobs are due in the same second, just after a checkpoint. ZooKeeper is the "
-        "coordinator, and the hosts count the calls. *Empty* has one node, one worker and only the jobs of the burst. *Narrow* adds the "
-        "other jobs, *wide* has three nodes and eight workers, and *crash* loses one of each during the burst. The figures named "
-        "*serial* are the time that a run takes of a [resource that does one thing at a time](../operation/capacity.md#serial-resources).",
-    ),
-    "spread": (
-        "Runs one by one",
-        "Jobs with the overlap policy `skip` are created through the REST API and are due every ten seconds, evenly spread. "
-        "The CPU of a run includes the idle work of node, worker, PostgreSQL and RabbitMQ.",
-    ),
-    "neighbours": (
-        "A host that hangs",
-        "One worker makes 100 calls a second to healthy hosts, whose lateness is measured. Then 10,000 runs of the same team and "
-        "tier become due in one second, for a host that accepts their requests and does not respond.",
-    ),
-    "size": (
-        "Ten million jobs",
-        "One database holds ten million jobs, which are written with SQL and not due, and ten million runs of the last day, of "
-        "which one in fifty has failed. Each page of the console is requested 40 times in sequence; not included is the first "
-        "request, which reads from the disk. Each failed run belongs to a different job. "
-        "The burst of 4,000 plain jobs and the runs one by one are created through the REST API.",
-    ),
-    "delayed": (
-        "Delayed Celery tasks",
-        "Copies of a message that the hook has parked are sent as fast as they are stored. With all of them waiting, a stream "
-        "is taken in, of which a quarter falls due; lateness is measured at the destination queue.",
-    ),
-    "shard-move": ("Moving partitions", "`tocsin shard move` between two servers, without other load."),
-    "streams": ("Streams", "Workflows whose activity emits 50 tokens a second, each with a reader, through client and API."),
-}  # fmt: skip
 MAIN = (
     "clients",
     "backlog",
@@ -101,8 +33,6 @@ MAIN = (
     "peak",
     "spread",
 )  # benchmarks behind docs/operation/performance.md and docs/operation/capacity.md
-# The others examine a component, and write their load to the database or the broker themselves.
-_THROUGH_PUBLIC_INTERFACES = {*MAIN, "large-values", "neighbours", "apply", "streams"} - {"peak"}
 _SHAPES = ("plain", "usual")
 _SYSTEMS = (
     "tocsin",
@@ -113,15 +43,6 @@ _SYSTEMS = (
     "Temporal",
 )
 
-_HEAD = """# Benchmarks
-
-All figures of `make bench`; [performance](../operation/performance.md) has the main ones and the method. A ratio is the figure divided by
-the reference in its conditions. `make bench ARGS="--only size"` measures one chapter. For a load of your own:
-
-```console
-$ .venv/bin/python ops/bench/spread.py --rates 300 --seconds 60
-```
-"""
 _JOBS = """The benchmarks use two kinds of HTTP jobs:
 
 - A *plain* job sends a GET request. All plain jobs have the same schedule.
@@ -141,16 +62,15 @@ The benchmarks use tocsin as you do: through the command line, the REST API and 
 - one API process, one node and one worker
 - the server that the jobs call, and the systems that tocsin is compared with
 
-The benchmarks ran on virtual machines whose speed differs by a factor of about two, so trust ratios more than absolute figures.
-Both sides of a ratio are measured in the same benchmark.
+The speed of a virtual machine varies, so trust ratios more than absolute figures. Both sides of a ratio are measured in the same benchmark.
+Lateness is rounded up to a tenth of a second.
 The figures for workflows, for the burst of {jobs} jobs, and for tocsin's beat and RedBeat are medians of {rounds} measurements. {others}
 
 `make bench ARGS=--main` installs the servers and measures for about 70 minutes. The command writes this page,
 [Capacity planning](capacity.md) and [the list of all figures](../internals/benchmarks.md). It also measures Temporal if `temporal` is on the PATH.
 
-Machine: """
-
-Results = dict[str, dict[str, Any]]
+{origin}
+"""
 
 
 def medians(lines: list[dict[str, Any]]) -> Results:
@@ -176,8 +96,14 @@ def medians(lines: list[dict[str, Any]]) -> Results:
                     "conditions": samples[-1]["conditions"],
                 }
             )
-        machine = next(iter(figures.values()))[-1]["machine"]
-        results[bench] = {"date": f"{datetime.now(UTC):%Y-%m-%d}", "machine": machine, "figures": rows}
+        bench_lines = [line for samples in figures.values() for line in samples]
+        results[bench] = {
+            "date": f"{datetime.now(UTC):%Y-%m-%d}",
+            "machine": bench_lines[-1]["machine"],
+            "key_exchange": bench_lines[-1]["key_exchange"],
+            "calibration": statistics.median(line["calibration"] for line in bench_lines),
+            "figures": rows,
+        }
     return results
 
 
@@ -225,11 +151,9 @@ def text(results: Results) -> str:
         rounds=results["clients"]["figures"][0]["samples"],
         jobs=number(_medians(results)["plain, burst, jobs"]),
         others=f"{others}The other figures are measured once.",
+        origin=origin(results),
     )
-    machine = results["shapes"]["machine"].partition("; tocsin")[
-        0
-    ]  # the page of all figures has the libraries
-    return f"# Performance\n\n{_JOBS}{answers}{method}{machine}. The list of all figures has the date and the commit of each benchmark.\n"
+    return f"# Performance\n\n{_JOBS}{answers}{method}"
 
 
 def _medians(results: Results) -> dict[str, float]:
@@ -245,11 +169,15 @@ def _headline(results: Results) -> str:
     values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
     plain, usual = (capacity.bound(values[f"{shape}, burst, lateness p99"]) for shape in _SHAPES)
     own, redbeat, beat = (_beat(values, case) for case in ("tocsin", "RedBeat", "celery beat"))
+    on_rabbitmq, redbeat_on_rabbitmq = (
+        _beat(values, f"{case} on RabbitMQ") for case in ("tocsin", "RedBeat")
+    )
     rows = [
         f"| [Speed](docs/operation/performance.md) on {cores}, with database and broker | tocsin | Others |",
         "|---|---|---|",
         f"| {number(values['entries'])} entries of `beat_schedule` due together, 99 % sent to Redis within | {own} | RedBeat: {redbeat}, celery beat: {beat} |",
-        f"| {number(values['plain, burst, jobs'])} calls due together, to hosts that take 0.3 s, 99 % started within | {plain} with HTTP, {usual} with signed HTTPS | |",
+        f"| The same, sent to RabbitMQ | {on_rabbitmq} | RedBeat: {redbeat_on_rabbitmq} |",
+        f"| {number(values['plain, burst, jobs'])} calls due together, to hosts that take 0.3 s, 99 % started within | {plain} with HTTP, {usual} with signed HTTPS and the key exchange {results['shapes']['key_exchange']} | |",
     ]
     records = next(
         name.removeprefix("DBOS") for name in values if name.startswith("DBOS") and "records" in name
@@ -273,10 +201,6 @@ def _beat(values: dict[str, float], case: str) -> str:
 def _modes(values: dict[str, float], system: str, figure: str) -> list[float]:
     """Return a figure of a system with asyncio and with threads."""
     return [values[f"{system}{mode}, {figure}"] for mode in ("", " with threads")]
-
-
-def _date(result: dict[str, Any]) -> str:
-    return f"{result['date']}, commit {result['commit']}" if "commit" in result else str(result["date"])
 
 
 def _backlog(results: Results) -> str:
@@ -310,6 +234,20 @@ def _values(results: Results) -> str:
     )
 
 
+def _steady_rates(values: dict[str, float]) -> str:
+    """Return the sentences on the highest steady rate that meets the goal for lateness, and on the next one."""
+    lateness = {rate: values[f"{rate} a second, lateness p99"] for rate in capacity.steady_rates(values)}
+    missed = [rate for rate in lateness if lateness[rate] > capacity.GOAL]
+    highest = max(rate for rate in lateness if not missed or rate < missed[0])
+    text = (
+        f"The highest measured steady rate that holds is {highest:,} plain runs a second,"
+        f" of which 99 % start within {capacity.bound(lateness[highest])}."
+    )
+    if missed:
+        text += f" At {missed[0]:,} a second, that takes {capacity.bound(lateness[missed[0]])}."
+    return text
+
+
 def _answers(results: Results) -> list[tuple[str, str]]:
     """Return the questions of docs/operation/performance.md with their answers."""
     values, cores = _medians(results), results["shapes"]["machine"].partition(",")[0]
@@ -339,6 +277,7 @@ def _answers(results: Results) -> list[tuple[str, str]]:
         f"{capacity.JOBS / values[f'{shape}, large burst, jobs created'] / 3600:.1f} h" for shape in _SHAPES
     ]
     own, peer = (max(_modes(values, system, "1-step, rate")) for system in ("tocsin", "DBOS"))
+    key_exchange = results["shapes"]["key_exchange"]
     large = value("plain, large burst, jobs")
     size, peak = ({row["figure"]: row for row in results[bench]["figures"]} for bench in ("size", "peak"))
     return [
@@ -346,13 +285,13 @@ def _answers(results: Results) -> list[tuple[str, str]]:
             "How many runs a second?",
             f"In a burst of {large} jobs, tocsin starts {value('plain, large burst, runs started')} plain or"
             f" {value('usual, large burst, runs started')} usual runs a second. The machine has {cores}, which also"
-            " run PostgreSQL, RabbitMQ and the hosts. Much of the time of usual jobs is spent on [TLS handshakes](scaling.md#bursts).",
+            " run PostgreSQL, RabbitMQ and the hosts. Much of the time of usual jobs is spent on [TLS handshakes](scaling.md#bursts),"
+            f" whose cost depends on the key exchange. This machine prefers {key_exchange}.",
         ),
         (
             "How late do they start?",
             f"In a burst of {value('plain, burst, jobs')} plain jobs, half start within {lateness[0]}. With usual"
-            f" jobs, half start within {lateness[1]}. At a steady 500 runs a second, 99 % start within"
-            f" {capacity.bound(values['500 a second, lateness p99'])}.",
+            f" jobs and {key_exchange}, half start within {lateness[1]}. {_steady_rates(values)}",
         ),
         (
             "How does it compare with celery beat?",
@@ -391,34 +330,6 @@ def _answers(results: Results) -> list[tuple[str, str]]:
             f" {both('large burst, a run in the history', ' bytes')}.",
         ),
     ]
-
-
-def tables(results: Results) -> str:
-    """Render docs/internals/benchmarks.md."""
-    parts = [_HEAD]
-    for bench, (title, description) in CHAPTERS.items():
-        if bench not in results:
-            continue
-        result = results[bench]
-        parts.append(f"\n## {title}\n\n{description}\n")
-        parts.append("\n| figure | value | unit | ratio | conditions |\n|---|---:|---|---:|---|\n")
-        for row in result["figures"]:
-            ratio = "" if row["ratio"] is None else f"{row['ratio']:.2f} ×"
-            parts.append(
-                f"| {row['figure']} | {number(row['median'])} | {row['unit']} | {ratio} | {row['conditions']} |\n"
-            )
-        method = (
-            "Through public interfaces."
-            if bench in _THROUGH_PUBLIC_INTERFACES
-            else "Benchmark of components: it writes its load to the database or the broker itself."
-        )
-        parts.append(f"\n{method} {_date(result)}; {result['machine']}\n")
-    return "".join(parts)
-
-
-def number(value: float) -> str:
-    """Format a value with about three significant digits."""
-    return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
 if __name__ == "__main__":

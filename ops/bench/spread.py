@@ -1,6 +1,6 @@
 """CPU and lateness of runs that become due one by one, as they do for most of the day.
 
-    python ops/bench/spread.py [--rates 100 500 1000] [--seconds 20]
+    python ops/bench/spread.py [--rates 100 500 1000 1500 2000] [--seconds 20]
 
 Jobs with the overlap policy `skip` run every ten seconds, evenly spread, and call the hosts of `witness.py`.
 """
@@ -57,7 +57,9 @@ def p99(delays: list[float]) -> float:
 def main() -> None:
     """Measure and report."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--rates", type=int, nargs="+", default=[100, 500, 1000], help="runs a second")
+    parser.add_argument(
+        "--rates", type=int, nargs="+", default=[100, 500, 1000, 1500, 2000], help="runs a second"
+    )
     parser.add_argument("--seconds", type=float, default=20)
     options = parser.parse_args()
     with stand.servers() as servers, ExitStack() as stack:
@@ -68,7 +70,6 @@ def main() -> None:
             report.write([
                 Figure(figure=f"{name}, CPU of a run", value=sum(cpu.values()) * 1e6, unit="µs"),
                 *(Figure(figure=f"{name}, CPU of {role}", value=used * 1e6, unit="µs") for role, used in cpu.items()),
-                Figure(figure=f"{name}, runs started", value=len(delays) / options.seconds, unit="/s"),
                 Figure(figure=f"{name}, lateness p99", value=p99(delays), unit="s"),
             ])  # fmt: skip
 

@@ -33,7 +33,7 @@ FIGURES = {
     "large-values": ["2 with 1.6 MB, time", "2 with 1.6 MB, memory of the worker"],
     "shapes": ["usual, burst, lateness p99", "plain, large burst, CPU of a run"],
     "peak": ["narrow, CPU of a run", "wide, lateness p99", "crash, jobs called", "serial, firing"],
-    "beats": ["tocsin, lateness p99", "RedBeat, lateness p99", "tocsin, compared with a loop"],
+    "beats": ["tocsin, lateness p99", "RedBeat, lateness p99", "a loop of `apply_async`, time"],
     "spread": ["100 a second, CPU of a run", "500 a second, lateness p99"],
     "neighbours": ["Redis, while the runs wait, lateness p99", "Redis, all runs succeed after the recovery"],
     "size": ["page Runs, p95", "burst, CPU of a run", "100 a second, lateness p99"],

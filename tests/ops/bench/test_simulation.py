@@ -17,6 +17,7 @@ import page
 from simulation import FLOOR, Station, fair, lateness, percentile
 
 KEPT = json.loads((ROOT / "docs/internals/figures.json").read_text())
+MACHINE = {"machine": "m", "key_exchange": "X25519", "calibration": 100.0}
 
 
 def station(cost: float, processes: int = 1, host: str = "one") -> Station:
@@ -81,7 +82,7 @@ def test_pages_are_made_of_the_kept_figures() -> None:
 
 
 def test_page_shows_the_backlog_only_with_its_figures() -> None:
-    line = {"bench": "backlog", "unit": "/s", "conditions": "c", "machine": "m"}
+    line = {"bench": "backlog", "unit": "/s", "conditions": "c", **MACHINE}
     lines = [
         {
             **line,
@@ -94,13 +95,33 @@ def test_page_shows_the_backlog_only_with_its_figures() -> None:
     ]
     without_backlog = {name: result for name, result in KEPT.items() if name != "backlog"}
     assert "backlog" not in page.text(without_backlog).lower()
-    text = page.text(without_backlog | page.medians(lines))
+    text = page.text(without_backlog | {"backlog": page.medians(lines)["backlog"] | {"commit": "c"}})
     assert "2.5 times as fast as Absurd for workflows of one step" in text
     assert "| tocsin | 5,000/s | 500/s |\n| Absurd | 2,000/s | 200/s |\n| DBOS | 1,000/s | 100/s |" in text
 
 
+@pytest.mark.parametrize(
+    ("lateness", "sentences"),
+    [
+        ({100: 0.2, 500: 1.9}, "is 500 plain runs a second, of which 99 % start within 1.9 s.\n"),
+        (
+            {100: 0.2, 500: 0.31, 1000: 2.79},
+            "is 500 plain runs a second, of which 99 % start within 0.4 s. At 1,000 a second, that takes 2.8 s.\n",
+        ),
+        ({100: 0.2, 500: 2.1, 1000: 1.5}, "is 100 plain runs a second"),
+    ],
+)
+def test_page_quotes_the_highest_steady_rate_that_holds(lateness, sentences) -> None:
+    figures = [row for row in KEPT["spread"]["figures"] if "lateness" not in row["figure"]]
+    figures += [
+        {"figure": f"{rate} a second, lateness p99", "median": p99, "samples": 1}
+        for rate, p99 in lateness.items()
+    ]
+    assert sentences in page.text(KEPT | {"spread": KEPT["spread"] | {"figures": figures}})
+
+
 def test_figure_of_several_runs_is_their_median() -> None:
-    line = {"bench": "b", "figure": "f", "unit": "s", "conditions": "c", "machine": "m"}
+    line = {"bench": "b", "figure": "f", "unit": "s", "conditions": "c", **MACHINE}
     lines = [{**line, "value": value, "ratio": value / 2} for value in (3.0, 1.0, 10.0)]
     (row,) = page.medians(lines)["b"]["figures"]
     assert (row["median"], row["least"], row["greatest"], row["ratio"]) == (3.0, 1.0, 10.0, 1.5)
