@@ -5,17 +5,14 @@ from __future__ import annotations
 import ast
 import dataclasses
 import inspect
-import json
 import re
 import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, get_overloads
 
 from pydantic import BaseModel
-from pydantic.alias_generators import to_snake
 
 import tocsin
 import tocsin_tasks
@@ -24,7 +21,6 @@ from tocsin.client import asynchronous, start_options
 from tocsin.testing import Environment
 from tocsin.workflows import activity_context, decorators, definitions, errors, testing
 
-_OPENAPI = Path(__file__).parents[1] / "docs/reference/openapi.json"
 _HEAD = """# Python reference
 
 The public names of tocsin. The guides explain [the client](../guides/python.md) and [workflows](../guides/workflows.md).
@@ -64,11 +60,12 @@ SECTIONS = {
     "Errors": _ERRORS
     | _of(errors, "ActivityError PermanentError CodecError DeterminismError OutsideError")
     | _of(tocsin, "WorkerError"),
-    "Results": _of(
-        client,
-        " ".join(name for name in client.__all__ if name not in _CLIENT | _ERRORS and "Async" not in name),
-    ),
 }
+_RESULTS = [name for name in client.__all__ if name not in _CLIENT | _ERRORS and "Async" not in name]
+_RESULTS_HEAD = (
+    "The client returns these pydantic models. Their attributes are the fields of the"
+    " [API's responses](api.md#operations), in snake case."
+)
 
 
 def _call(name: str, function: Any) -> str:
@@ -97,24 +94,6 @@ def _docstring(value: Any) -> str:
     return re.sub(r"(?s)\n\nWeakness:.*", "", inspect.getdoc(value) or "")
 
 
-def _api_meanings(fields: set[str]) -> dict[str, str]:
-    """Return the descriptions of the smallest body of the API that has all these fields, in Python's spelling."""
-    bodies = [
-        {to_snake(name): value.get("description", "") for name, value in schema.get("properties", {}).items()}
-        for schema in json.loads(_OPENAPI.read_text())["components"]["schemas"].values()
-    ]
-    body = min((body for body in bodies if fields <= body.keys()), key=len, default={})
-
-    def spelled(match: re.Match[str]) -> str:
-        name = to_snake(match[0])
-        return (
-            name if name in fields else {"null": "None", "true": "True", "false": "False"}.get(name, match[0])
-        )
-
-    pattern = r"\b(?:[a-z]+[A-Z]\w*|null|true|false)\b"
-    return {name: re.sub(pattern, spelled, text) for name, text in body.items()}
-
-
 def _comments(kind: type) -> dict[str, str]:
     """Return the comments at the end of the lines that declare attributes, as sentences."""
     lines = re.findall(r"(?m)^    (\w+): .*  # (.*)", inspect.getsource(kind))
@@ -125,10 +104,8 @@ def _members(name: str, kind: type) -> Iterator[str]:
     own_classes = [base for base in reversed(kind.__mro__) if base.__module__.startswith("tocsin")]
     comments, fields = _comments(kind), {}
     if issubclass(kind, BaseModel):
-        meanings = _api_meanings(set(kind.model_fields))
         fields = {
-            field: info.description or meanings.get(field) or comments.get(field, "")
-            for field, info in kind.model_fields.items()
+            field: info.description or comments.get(field, "") for field, info in kind.model_fields.items()
         }
     elif dataclasses.is_dataclass(kind):
         fields = {field.name: comments.get(field.name, "") for field in dataclasses.fields(kind)}
@@ -144,13 +121,12 @@ def _members(name: str, kind: type) -> Iterator[str]:
         if isinstance(value, property):
             fields[key], types[key] = _docstring(value), value.fget.__annotations__["return"]
     rows = [
-        f"| `{field}` | {hint and f'`{hint}`'} | {' '.join(meaning.split())} |"
+        " ".join([f"- `{field}: {types[field]}`" if field in types else f"- `{field}`", *meaning.split()])
         for field, meaning in fields.items()
         if not field.startswith("_") and f"{name}.{field}" not in _INTERNAL
-        for hint in [types.get(field, "").replace(" | ", "` or `")]
     ]
     if rows:
-        yield "\n".join(["| Attribute | Type | Meaning |", "|---|---|---|", *rows])
+        yield "\n".join(rows)
     for key in members:
         if inspect.isfunction(method := getattr(kind, key, None)) and method.__module__.startswith("tocsin"):
             yield from (f"#### `{name}.{key}`", _call(f"{name}.{key}", method), _docstring(method))
@@ -169,6 +145,13 @@ def _entry(name: str, value: Any) -> Iterator[str]:
         yield from (_docstring(value), *_members(name, value))
 
 
+def _result(name: str) -> str:
+    model = getattr(client, name)
+    properties = [key for key, value in vars(model).items() if isinstance(value, property)]
+    attributes = ", ".join(f"`{field}`" for field in (*model.model_fields, *properties))
+    return f"- **`{name}`**. {' '.join(_docstring(model).split())} Attributes: {attributes}."
+
+
 def render() -> str:
     """Return the page."""
     parts = [_HEAD.rstrip()]
@@ -178,6 +161,7 @@ def render() -> str:
             *_IMPORTS.get(title, ()),
             *(part for name, value in names.items() for part in _entry(name, value) if part),
         ]
+    parts += ["## Results", _RESULTS_HEAD, "\n".join(map(_result, _RESULTS))]
     source = inspect.getsource(start_options) + inspect.getsource(asynchronous)
     lines = re.findall(r"^(?:IfRunning|IfEnded|Tier|WaitTimeout) = .*", source, re.MULTILINE)
     parts += ["## Types of arguments", "\n".join(["```py", *lines, "```"])]

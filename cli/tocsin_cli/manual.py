@@ -16,7 +16,11 @@ _MERGED_PAGES = {
     "reference/database-rules": "reference/server-requirements",
     "reference/operations": "reference/api",
     "reference/process-tasks": "reference/task-kinds",
+    "reference/secret-rules": "reference/access-rules",
+    "reference/service-level-rules": "reference/notification-rules",
     "reference/temporal-and-dbos": "start/comparison",
+    "reference/workflow-streams": "reference/workflow-message-delivery",
+    "reference/workflow-tests": "reference/workflows",
 }
 _ENDING = re.compile(r"(?<=\w{3})(?:ation|ies|ied|ing|es|ed|e|y|(?<!s)s)$")
 

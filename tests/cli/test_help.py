@@ -93,6 +93,7 @@ def test_suggestions_do_not_mislead(line: str, fix: str, cli: Cli) -> None:
         ("running-again", "backfills"),
         ("celery-steps", "celery-task-rules"),
         ("database-rules", "server-requirements"),
+        ("secret-rules", "access-rules"),
         ("reference/process-tasks", "task-kinds"),
         ("../reference/temporal-and-dbos.md", "comparison"),
     ],

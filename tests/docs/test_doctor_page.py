@@ -1,4 +1,4 @@
-"""docs/operation/doctor.md explains every kind of finding, with its level and its remedy."""
+"""docs/operation/doctor.md lists every kind of finding under its level."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from tocsin.diagnosis.findings import KINDS
 PAGE = ROOT / "docs/operation/doctor.md"
 
 
-def test_page_has_every_code_with_its_level_and_remedy() -> None:
-    rows = re.findall(r"^\| `(\w+)` \| (\w+) \| [^|]+ \| [^|]+ \|$", PAGE.read_text(), re.MULTILINE)
-    assert sorted(rows) == sorted((code, kind.level.value) for code, kind in KINDS.items())
+def test_page_has_every_code_with_its_level() -> None:
+    levels = re.findall(r"^\*\*(\w+)\.\*\* ([^*]+)", PAGE.read_text(), re.MULTILINE)
+    listed = [(code, level) for level, text in levels for code in re.findall(r"`(\w+)`", text)]
+    assert sorted(listed) == sorted((code, kind.level.value) for code, kind in KINDS.items())

@@ -1,6 +1,6 @@
 """Kinds of findings, each with its stable code, its level and its fix.
 
-docs/operation/doctor.md explains each kind; a test compares the page with this table.
+docs/operation/doctor.md lists the codes; a test compares the page with this table.
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -48,13 +47,6 @@ def execute(script: str, dev: Dev, directory: Path) -> subprocess.CompletedProce
     return done
 
 
-def shape(value: Any) -> Any:
-    """Return the names of the fields, without their values. Only a late run has `delay`."""
-    if isinstance(value, dict):
-        return {name: shape(inner) for name, inner in value.items() if name != "delay"}
-    return [shape(inner) for inner in value if isinstance(inner, dict)] if isinstance(value, list) else None
-
-
 @pytest.mark.slow
 def test_first_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     page = DOCS / "start/first-steps.md"
@@ -79,8 +71,10 @@ def test_api_examples_return_the_documented_output(
     monkeypatch.setenv("PATH", search_path(CURL))
     text = (DOCS / "reference/api.md").read_text()
     answers = {commands: json.loads(answer) for commands, answer in ANSWER.findall(text)}
-    assert len(answers) == 3
+    assert len(answers) == 2
     for commands in BLOCK.findall(text):
         done = execute(commands, dev, tmp_path)
         if commands in answers:
-            assert shape(json.loads(done.stdout)) == shape(answers[commands])
+            response = json.loads(done.stdout)
+            for field, value in answers[commands].items():
+                assert response[field] == value or field in ("jobId", "runId", "nextRunAt"), field

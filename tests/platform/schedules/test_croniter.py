@@ -24,6 +24,15 @@ SECTION = (
 )
 # An expression of croniter, and the schedule with the same times.
 DIFFERENCES = re.findall(r"^\| `([^`]+)` \|.*\| `([^`]+)` \|$", SECTION, re.MULTILINE)
+REJECTED = [
+    ("0 22-5 * * *", "0 22-23,0-5 * * *"),
+    ("5/15 * * * *", "5-59/15 * * * *"),
+    ("0 0 * * L5", "0 0 * * 5L"),
+    ("0 0 W15 * *", "0 0 15W * *"),
+    ("0 0 25-L * *", "0 0 25-31 * *"),
+    ("0 0 * * 1-2#1", "0 0 * * 1#1,2#1"),
+    ("0 0 ? * 1", "0 0 * * 1"),
+]
 
 
 @st.composite
@@ -91,8 +100,8 @@ def times_of_croniter(expression: str, start: datetime, count: int) -> list[date
 
 def test_listed_differences_exist_and_their_replacements_agree() -> None:
     start = datetime(2026, 1, 1, 0, 0, 0, 1, UTC)
-    assert len(DIFFERENCES) == 13
-    for expression, replacement in DIFFERENCES:
+    assert len(DIFFERENCES) == 6
+    for expression, replacement in DIFFERENCES + REJECTED:
         expected = times_of_croniter(expression, start, 20)
         assert preview(parse(yaml.safe_load(replacement)), start, 20) == expected, expression
         with suppress(ScheduleError):
