@@ -21,7 +21,7 @@ class Sweeper(PeriodicService):
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("sweeper", KEY_LOOKUPS | CUSTOM_PLANS)
         self._loops, self._settings = loops, settings
-        self._positions: dict[str, lost_requests.Position] = {}  # by shard
+        self._searches = {loop.shard.name: lost_requests.Search() for loop in loops}
 
     def run_round(self) -> float | None:
         """Sweep each shard; continue soon if a broker may have lost a whole queue, or no partition is owned yet."""
@@ -43,11 +43,7 @@ class Sweeper(PeriodicService):
         return len(keys) >= reaping.PAGE
 
     def _wake_lost(self, loop: ShardLoop) -> None:
-        conn, name = self._connections.to(loop.shard), loop.shard.name
-        keys, self._positions[name] = lost_requests.next_page(
-            conn, self._positions.get(name, lost_requests.START)
-        )
-        if lost_requests.wake(conn, keys, loop.epochs):
+        if self._searches[loop.shard.name].advance(self._connections.to(loop.shard), loop.epochs):
             loop.wake()
 
     def _served_queues(self) -> Sequence[str] | None:

@@ -5,7 +5,12 @@ from __future__ import annotations
 import signal
 import sys
 
+import psycopg
 import pytest
+
+from tests.support.workflows import Incidents, Shop
+from tocsin.store.shards import connect
+from tocsin.store.workflows import lost_requests
 
 MODULE = {"TOCSIN_WORKFLOWS": "workflows.neighbours"}
 
@@ -60,11 +65,25 @@ def test_message_that_has_ended_its_receiver_can_be_repeated(incidents, action):
 
 
 @pytest.mark.slow
-def test_workflow_that_release_0_5_has_left_without_a_run_continues(incidents):
-    first, database = incidents.worker(**MODULE), incidents.platform.database
+def test_workflow_that_release_0_5_has_left_without_a_run_continues(platform, receiver, tmp_path):
+    incidents = Incidents(Shop(platform, receiver), tmp_path)
+    database = platform.database
+    old_node = platform.node()
+    old_worker = incidents.worker(**MODULE)
     incidents.wait_for(run := start(incidents, "gated"))
-    first.kill()
+    old_worker.kill()
+    old_node.terminate()
     database.execute("DELETE FROM runs WHERE task_kind = 'activity'")
     database.execute("UPDATE runs SET wait_state = (wait_state::jsonb - 'hasRuns')::json")
+    platform.node()
     incidents.worker(**MODULE, TOCSIN_POOLS="default,elsewhere")
     assert incidents.platform.wait_for_end(run)["status"] == "succeeded"
+
+
+def test_search_for_lost_requests_reads_each_partition_once(database_url):
+    search = lost_requests.Search()
+    with connect(database_url) as conn:
+        search.advance(conn, [1, 2])
+    assert search.advance(conn, [2]) == 0, "the closed connection is not needed"
+    with pytest.raises(psycopg.OperationalError):
+        search.advance(conn, [2, 3])

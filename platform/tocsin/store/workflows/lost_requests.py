@@ -2,7 +2,8 @@
 
 Invariant: each open request of a live workflow has a live run, or its end is in the inbox, or the workflow itself
 has a lease or is due. Workers up to 0.5.0 could break it after a failed commit. Any workflow task restores it, so the
-search only wakes such a workflow. It skips workflows whose last task a newer worker has stored.
+search only wakes such a workflow. It skips workflows whose last task a newer worker has stored. Those older workers
+cannot run next to this release, so a node searches each of its partitions only once.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from tocsin.store.shards.day_ranges import Days, groups
 PAGE = 1000  # live workflows
 COMPLETE_KEY = "hasRuns"  # in `wait_state`
 Position = tuple[datetime, UUID, datetime]
-START: Position = (datetime.fromtimestamp(0, UTC), UUID(int=0), datetime.fromtimestamp(0, UTC))
+_START: Position = (datetime.fromtimestamp(0, UTC), UUID(int=0), datetime.fromtimestamp(0, UTC))
 
 _OF_WORKFLOW = "x.partition_id = r.partition_id AND x.job_id = r.job_id AND x.scheduled_at = r.scheduled_at"
 # Whether the workflow `r` breaks the invariant. Index: the primary keys, triggers_job. Cost: its history.
@@ -66,17 +67,36 @@ ON CONFLICT DO NOTHING
 """
 
 
-def next_page(conn: Connection[Any], after: Position) -> tuple[list[RunKey], Position]:
-    """Return the next live workflows, and the position of the page after them; START after the last page."""
-    with session_settings(conn):
-        rows = conn.execute(_LIVE.encode(), after).fetchall()
-    return [RunKey(job, to_micros(at)) for _, job, at in rows], rows[-1] if len(rows) == PAGE else START
+class Search:
+    """Progress of a node's search in one shard."""
+
+    def __init__(self) -> None:
+        self._position = _START
+        self._in_progress: set[int] = set()
+        self._searched: set[int] = set()
+
+    def advance(self, conn: Connection[Any], owned: Collection[int]) -> int:
+        """Examine the next page of live workflows, unless all partitions are searched; return the number woken."""
+        if self._position == _START:
+            self._in_progress = set(owned) - self._searched
+            if not self._in_progress:
+                return 0
+        self._in_progress.intersection_update(owned)
+        with session_settings(conn):
+            rows = conn.execute(_LIVE.encode(), self._position).fetchall()
+        keys = [RunKey(job, to_micros(at)) for _, job, at in rows]
+        count = _wake(conn, [key for key in keys if key.partition in self._in_progress])
+        if len(rows) == PAGE:
+            self._position = rows[-1]
+        else:
+            self._position = _START
+            self._searched |= self._in_progress
+        return count
 
 
-def wake(conn: Connection[Any], keys: Sequence[RunKey], partitions: Collection[int]) -> int:
-    """Wake the workflows of these partitions that have lost a request; return their number."""
+def _wake(conn: Connection[Any], keys: Sequence[RunKey]) -> int:
     count = 0
-    for group in groups([key for key in keys if key.partition in partitions], lambda key: key):
+    for group in groups(keys, lambda key: key):
         with session_settings(conn):
             count += conn.execute(Days.with_children(group).bind(_WAKE), key_arguments(group)).rowcount
     return count
