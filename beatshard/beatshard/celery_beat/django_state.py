@@ -17,6 +17,7 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.ids import partition_of
 from tocsin.model.tasks.celery_task import NOT_SENT, ROW_JOB
 from tocsin.store.jobs.past_runs import newest_runs
+from tocsin.store.schema.live_runs import QUEUED_OR_RUNNING
 from tocsin.store.shards import ShardMap
 from tocsin.store.shards.day_ranges import Days, scan
 from tocsin.store.shards.merged_lists import newest_first
@@ -51,9 +52,9 @@ WHERE r.origin = 'schedule' AND ON_DAYS(r.scheduled_at)
 GROUP BY w.partition_id, w.job_id
 """
 # Index: runs_queued, runs_leased. Cost: all live runs of the shard, which are few when nothing is fired.
-_UNSENT = text("""
-SELECT r.job_id, r.partition_id FROM live_runs r JOIN jobs j USING (partition_id, job_id)
-WHERE r.status IN ('queued', 'running') AND r.scheduled_at <= :until AND j.namespace = :namespace
+_UNSENT = text(f"""
+SELECT r.job_id, r.partition_id FROM {QUEUED_OR_RUNNING} r JOIN jobs j USING (partition_id, job_id)
+WHERE r.scheduled_at <= :until AND j.namespace = :namespace
   AND j.labels ->> 'source' = :source AND j.labels ->> 'app' = :app
 ORDER BY r.job_id DESC LIMIT 1
 """)

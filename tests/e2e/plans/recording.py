@@ -90,7 +90,7 @@ def _phrases(text: str) -> frozenset[tuple[str, ...]]:
 
 
 @cache
-def statements() -> dict[str, frozenset[tuple[str, ...]]]:
+def statements() -> dict[str, str]:
     """Return the constants of the source that read a table, by name."""
     texts = {}
     for root in ("platform", "beatshard", "api"):
@@ -105,7 +105,7 @@ def statements() -> dict[str, frozenset[tuple[str, ...]]]:
                         value, "text", value
                     )
     return {
-        name: _phrases(text)
+        name: text
         for name, text in texts.items()
         if isinstance(text, str)
         and re.match(r"\s*(SELECT|INSERT|UPDATE|DELETE|WITH)\b", text)
@@ -114,12 +114,17 @@ def statements() -> dict[str, frozenset[tuple[str, ...]]]:
 
 
 @cache
+def _phrases_of_statements() -> dict[str, frozenset[tuple[str, ...]]]:
+    return {name: _phrases(text) for name, text in statements().items()}
+
+
+@cache
 def statements_in(query: str) -> list[str]:
     """Return the constants that a query contains, the largest first."""
     phrases = _phrases(query)
     scores = {
         name: (shared, -len(own))
-        for name, own in statements().items()
+        for name, own in _phrases_of_statements().items()
         if (shared := len(own & phrases)) >= _MIN_MATCH * len(own)
     }
     return sorted(scores, key=scores.__getitem__, reverse=True)

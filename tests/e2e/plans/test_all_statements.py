@@ -1,16 +1,16 @@
 """No statement of a broad workload reads far more rows than it receives, returns or changes.
 
 Each connection has the settings of its real process, so those of the worker use generic plans.
+A statement that the workload does not execute is only planned, on the same tables.
 """
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from tests.e2e.combined.deployment import deployed
+from tests.e2e.combined.deployment import DAY, START, deployed
 from tests.e2e.plans import recording
+from tests.e2e.plans.generic_plans import Planner
 from tests.e2e.plans.workload import IDLE_JOBS, Workload
 from tests.support.postgres import StockPostgres
 from tocsin.store.schema.migrate import upgrade
@@ -34,10 +34,17 @@ SCANS = {
         "runs.reading._past_attempts",
     ),
 }  # fmt: skip
-NOT_EXECUTED = set(Path(__file__).with_name("not_executed.txt").read_text().split())
+# Statements that have no useful plan of their own, with the reason.
+NOT_PLANNED = {
+    "dead_letters.dead_messages._PUT": "the count stops at a limit",
+    "delayed.sql.REVOKE_STAMPED": "its transaction allows the bitmap scan that its index needs",
+    "notifications.records._SHOWN_JOBS": "it is a part of _PRESENT",
+    "tocsin.diagnosis.services._HAS_DELAYED": "it reads one row",
+}
 
 
-def run_workload(*, has_statistics: bool) -> list[recording.Execution]:
+def run_workload(*, has_statistics: bool) -> tuple[list[recording.Execution], dict[str, set[str]]]:
+    """Return the executions, and the whole tables that each other statement would read."""
     with StockPostgres(settings={**recording.SETTINGS, "autovacuum": False, "fsync": False}) as server:
         upgrade(server.url, days_ahead=0)
         with connect(server.url) as conn:
@@ -48,7 +55,18 @@ def run_workload(*, has_statistics: bool) -> list[recording.Execution]:
                 workload.db.execute("ANALYZE")  # the day of the bursts is still empty, as after midnight
                 server.log_path.write_text("")
             workload.run()
-        return list(recording.executions(server.log_path.read_text()))
+            executions = list(recording.executions(server.log_path.read_text()))
+            workload.fill_today()
+            return executions, planned_scans(Planner(workload.db, START + 5 * DAY), executions)
+
+
+def planned_scans(planner: Planner, executions: list[recording.Execution]) -> dict[str, set[str]]:
+    executed = {name for execution in executions for name in recording.statements_in(execution.query)}
+    return {
+        name: tables
+        for name, statement in recording.statements().items()
+        if name not in executed and name not in NOT_PLANNED and (tables := planner.whole_tables(statement))
+    }
 
 
 def wasteful(executions: list[recording.Execution], allowance: int) -> dict[str, str]:
@@ -61,22 +79,16 @@ def wasteful(executions: list[recording.Execution], allowance: int) -> dict[str,
 
 @pytest.mark.slow
 def test_without_statistics_no_table_is_read_repeatedly():
-    executions = run_workload(has_statistics=False)
+    executions, scans = run_workload(has_statistics=False)
     assert wasteful(executions, WHOLE_TABLE) == {}
-    executed = {name for execution in executions for name in recording.statements_in(execution.query)}
-    unlisted = recording.statements().keys() - executed - NOT_EXECUTED
-    assert not unlisted, f"extend workload.py, or add these to not_executed.txt: {sorted(unlisted)}"
+    assert scans == {}
 
 
 @pytest.mark.long
 def test_with_statistics_no_whole_table_is_read():
-    executions = run_workload(has_statistics=True)
+    executions, _ = run_workload(has_statistics=True)
     assert wasteful(executions, WHOLE_TABLE) == {}
     excused = set().union(*SCANS.values())
     assert {
         name: text for name, text in wasteful(executions, PART_OF_A_TABLE).items() if name not in excused
     } == {}
-
-
-def test_listed_statements_exist():
-    assert NOT_EXECUTED - recording.statements().keys() == set()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import closing
 from math import inf
 
@@ -11,8 +12,9 @@ from beatshard.services.links import LinkRelay
 from beatshard.services.sweeper import Sweeper
 from tests.e2e.combined.deployment import DAY, HOUR, MINUTE, START, WORKFLOW, Deployment, raise_failures
 from tocsin.ids import PARTITIONS
-from tocsin.store.attempts import reaping
-from tocsin.store.shards import connect
+from tocsin.store.attempts import overflow, reaping
+from tocsin.store.runs.manual import key_of
+from tocsin.store.shards import async_connections, connect
 from tocsin.store.shards.day_ranges import groups
 from tocsin.store.triggers import firing, partitions
 from tocsin_api.operations import OPERATIONS
@@ -39,6 +41,18 @@ INSERT INTO runs (partition_id, job_id, scheduled_at, status, origin, attempt, j
                   fired_at, started_at, attempt_started_at, finished_at)
 SELECT partition_id, job_id, at, 'succeeded', 'schedule', 1, 1, tier, task_kind, at, at, at, at, at
 FROM jobs, LATERAL (SELECT %s - partition_id * interval '1 second') AS times (at) WHERE name LIKE 'idle-%%'
+"""
+# For each idle run of today, rows in the tables that the workload itself leaves small.
+_OTHER_TABLES = """
+CREATE TEMPORARY TABLE idle AS SELECT r.partition_id, job_id, scheduled_at, name FROM runs r JOIN jobs USING (job_id)
+    WHERE name LIKE 'idle-%' AND scheduled_at > clock_timestamp() - interval '1 day';
+INSERT INTO workflows (partition_id, job_id, scheduled_at, name, namespace, path, function, started_at, root_job, root_at,
+                       repair_job, repair_at, lineage, is_current)
+SELECT *, 'default', '', 'flows.idle', scheduled_at, job_id, scheduled_at, job_id, scheduled_at, job_id, true FROM idle;
+INSERT INTO workflow_inbox (partition_id, job_id, scheduled_at, item, kind) SELECT *, 'signal' FROM idle;
+INSERT INTO workflow_events (partition_id, job_id, scheduled_at, kind, number, at, data) SELECT *, 1, scheduled_at, '{}' FROM idle;
+INSERT INTO delayed_tasks (partition_id, task_id, due_at, task, sequence, namespace, queue, status, args, kwargs, retries)
+SELECT *, 1, 'default', 'celery', 'waiting', '', '', 0 FROM idle
 """
 _ENDLESS = ("/events/stream", "/runs/{runId}/events", "/workflows/{workflowId}/stream")
 _OF_THE_BROKER = ("/dead-messages", "/delayed-tasks/parked", "/findings", "/queues", "/readyz")
@@ -92,9 +106,31 @@ class Workload(Deployment):
         self.change_jobs()
         self.recover_from_outages()
         self.wait_for_busy_worker()
+        asyncio.run(self.take_from_overflow())
         self.clock.set(START + 5 * DAY)
         self.retain()
         self.run_other_services()
+
+    def fill_today(self):
+        """Give the tables that retention has emptied a history again."""
+        self.db.execute(_HISTORY, (START + 5 * DAY + HOUR,))
+        self.db.execute(_OTHER_TABLES)
+
+    async def take_from_overflow(self):
+        """Let a message for each idle job wait in one of ten lines, and take a tenth of them."""
+        jobs = self.db.execute("SELECT job_id FROM jobs WHERE name LIKE 'idle-%'").fetchall()
+        messages = [
+            overflow.Message(overflow.Line("tocsin.default", "http", f"host-{n % 10}"), key_of(job, START), 1)
+            for n, (job,) in enumerate(jobs)
+        ]
+        overflow.send(self._firing, messages[:COPIES])
+        async with await async_connections.connect(self.settings.database_url) as conn:
+            await overflow.add(conn, messages)
+            for _ in range(4):
+                fronts = await overflow.lines(conn, ["tocsin.default"])
+                taken = await overflow.take(conn, dict.fromkeys(fronts, 10), fronts)
+                assert len(taken) == 100
+                await overflow.delete(conn, taken)
 
     def run_workflows(self):
         items = [{"workflow": "flows.fanned", "id": f"order-{n}", "args": [10]} for n in range(10)]

@@ -9,6 +9,7 @@ from sqlalchemy import Connection, TextClause, text
 
 from tocsin.store.concurrency.permits import home_of, recent_runs
 from tocsin.store.jobs import JobRef
+from tocsin.store.schema.live_runs import QUEUED_OR_RUNNING
 from tocsin.store.schema.old_rows import ONE_OFF_SQL
 from tocsin.store.shards import Shard, ShardMap, spares, transactions
 
@@ -32,9 +33,9 @@ _AMONG = text(f"""{_JOBS} AND partition_id = ANY(CAST(:partitions AS int2[]))
 """)
 _LOCK = text("SELECT pg_advisory_xact_lock(hashtext('tocsin quota'), hashtext(:team))")
 # Index: runs_queued and runs_leased, jobs_pkey. Cost: the queued and running runs of all teams.
-_LIVE = text("""
-SELECT count(*) FROM live_runs r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
-WHERE r.status IN ('queued', 'running') AND r.task_kind <> 'workflow' AND j.namespace = :team
+_LIVE = text(f"""
+SELECT count(*) FROM {QUEUED_OR_RUNNING} r JOIN jobs j ON j.partition_id = r.partition_id AND j.job_id = r.job_id
+WHERE r.task_kind <> 'workflow' AND j.namespace = :team
 """)
 
 

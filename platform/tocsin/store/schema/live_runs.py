@@ -44,6 +44,10 @@ COLUMNS = (
     "lease_expires_at", "reason", "error", "suspension", "past_attempts", "poll_url", "rerun_of", "stands_for",
     "account", "own", "labels", "release", "is_pinned", "republished_at",
 )  # fmt: skip
+# Each status has a partial index, which a list of statuses would not match.
+QUEUED_OR_RUNNING = """(
+    SELECT * FROM live_runs WHERE status = 'queued' UNION ALL SELECT * FROM live_runs WHERE status = 'running'
+)"""
 # First column of the index runs_workflows: `live`, `failed` or `cancelled` for workflows, `troubled` for a workflow
 # or activity that may be stuck (`store/run_sql/stuck.py`). One index for all, because each one slows every write.
 WORKFLOW_STATE_SQL = "workflow_state(task_kind, status, reason, attempt, own)"
