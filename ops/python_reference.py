@@ -38,7 +38,7 @@ _ERRORS = _of(client, " ".join(name for name in client.__all__ if name.endswith(
 _INTERNAL = {
     f"{kind}.{field}"
     for kind in ("Workflow", "Activity")
-    for field in ("options", "decimals", "module", "needs_object")
+    for field in ("options", "decimals", "module", "needs_object", "declared", "is_taken_from_object")
 }
 _IMPORTS = {
     "Tests of workflows": [

@@ -56,6 +56,7 @@ from tocsin.workflows.options import WorkflowOptions as WorkflowOptions
 from tocsin.workflows.registry import find as find
 from tocsin.workflows.registry import made_by_workflows
 from tocsin.workflows.values import data
+from tocsin.workflows.values.signatures import inherited_by
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -114,8 +115,13 @@ class Activity(Generic[P, R]):
     options: ActivityOptions = field(default_factory=ActivityOptions)
     decimals: decimal.Context = field(default_factory=decimal.getcontext)  # of the thread that imports it
     module: ModuleSpec | None = field(default=None, compare=False)  # whose import defined it
-    declared_name: str = ""  # of an inherited method: its name in the class that defines it
+    declared: Activity[..., Any] | None = None  # of an inherited method: that of the class that defines it
     is_taken_from_object: bool = False
+
+    @property
+    def declared_name(self) -> str:
+        """Of an inherited method: its name in the class that defines it."""
+        return self.declared.name if self.declared else ""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Request its execution. Raises OutsideError outside of a workflow, TypeError for invalid arguments."""
@@ -124,8 +130,8 @@ class Activity(Generic[P, R]):
             f"activity {self.name}",
             "call it in a function with @workflow, or call its `.function(…)` to run it as a plain function",
         )
-        if self.declared_name and not chapter_rules.get().distinguishes_objects:
-            return replace(self, name=self.declared_name, declared_name="")(*args, **kwargs)
+        if self.declared and not chapter_rules.get().distinguishes_objects:
+            return replace(self.declared, options=self.options)(*args, **kwargs)
         if not self.options.record_args:
             current_workflow.may_decide()
             return when_awaited(lambda: current_workflow.unrecorded_activity(self, args, kwargs))
@@ -146,7 +152,7 @@ class Activity(Generic[P, R]):
         method = _of_class(self, owner or type(instance))
         if instance is None:
             return method
-        function = MethodType(cast(MethodType, self.function).__func__, instance)
+        function = MethodType(cast(MethodType, method.function).__func__, instance)
         return replace(method, function=function, is_taken_from_object=True)
 
     @property
@@ -287,8 +293,9 @@ def _of_class(method: Activity[..., R], cls: type) -> Activity[..., R]:
         else f"{cls.__name__}.{method.name}"
     )
     inherited = activities.get(name)
-    if inherited is None or inherited.function is not method.function:
-        inherited = activities[name] = replace(method, name=name, declared_name=method.name)
+    if inherited is None or inherited.declared is not method:
+        function = inherited_by(cls, cast(MethodType, method.function))
+        inherited = activities[name] = replace(method, name=name, function=function, declared=method)
     return inherited
 
 

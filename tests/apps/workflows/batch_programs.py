@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 from typing import Any
+from uuid import uuid4
 
 from tocsin import ActivityError, PermanentError, activity, workflow
 from workflows.effects import Ledger
@@ -32,6 +33,7 @@ STABLE_REFERENCES = (
     "batch_uuid",
 )
 REFERENCES = (*STABLE_REFERENCES, "counter", "previous_result", "second", "side_effect")
+NUMBERS = ("number", "named_number")  # results of a call whose arguments name no item
 SUMMARIES = ("none", "fixed", "successes", "chain", "finally")
 
 
@@ -54,7 +56,7 @@ class Batch:
 
     @property
     def may_change_arguments(self) -> bool:
-        return self.reference not in STABLE_REFERENCES or self.summary not in ("none", "fixed")
+        return self.reference not in STABLE_REFERENCES + NUMBERS or self.summary not in ("none", "fixed")
 
     @property
     def work(self) -> set[str]:
@@ -85,6 +87,16 @@ def generate(chance: random.Random) -> list[dict[str, Any]]:
         )
         batches.append(asdict(batch))
     return batches
+
+
+def add_numbers(batches: list[dict[str, Any]], chance: random.Random) -> None:
+    """Let some batches pay with a number that they request for each item.
+
+    After a common first phase nothing relates a number to its item, so such a repair stops; see `test_repair_stops`.
+    """
+    for batch in batches:
+        if chance.random() < 0.25 and batch["reference"] != "uuid" and batch["shape"] != "two_phases":
+            batch["reference"] = chance.choice(NUMBERS)
 
 
 def _text(reference: Any) -> str:
@@ -127,6 +139,12 @@ def archive(tag: str, work: str, content: Any) -> str:
 def publish(tag: str, references: dict[str, Any]) -> None:
     for work, reference in references.items():
         Ledger(f"{tag}-published").add(f"{work} {_text(reference)}")
+
+
+@activity
+def next_number(tag: str, batch: str, name: str) -> str:
+    """Return a new value for each call, whose arguments do not name an item."""
+    return f"uuid-{uuid4()}"
 
 
 @activity
@@ -185,8 +203,14 @@ class _Execution:
             return
         batch, work = self._batch, f"{self._batch.name}:{item}"
         self._count += 1
-        arguments = (self._tag, work, self._reference(receipt))
-        self.references[work] = arguments[2]
+        if batch.reference in NUMBERS:
+            name = str(workflow.uuid4()) if batch.reference == "named_number" else ""
+            arguments = (self._tag, work, await next_number(self._tag, batch.name, name))
+        else:
+            arguments = (self._tag, work, self._reference(receipt))
+        # A UUID is kept in a form that tocsin cannot replace when it leaves the workflow.
+        is_uuid = batch.reference in ("uuid", "hex")
+        self.references[work] = arguments[2].upper() if is_uuid else arguments[2]
         of_child = (*arguments, batch.has_one_attempt, batch.place == "handle")
         match batch.place:
             case "inline":

@@ -102,3 +102,41 @@ async def with_identifiers(tag: str) -> None:
             await send(tag, [str(item), str(workflow.uuid4())])
     if errors or not Ledger(f"{tag}-code").is_fixed:
         raise RuntimeError("items were skipped")
+
+
+@activity
+def next_number(tag: str) -> str:
+    numbers = Ledger(f"{tag}-numbers")
+    numbers.add("number")
+    return str(len(numbers.lines()))
+
+
+@durable
+async def invoices(tag: str, checks_first: bool = False) -> dict[str, list[str]]:
+    """Send each item with a number and a random ID, and return these."""
+    checks = [check(tag, item) for item in range(4)]
+    if checks_first:
+        checks = [asyncio.ensure_future(call) for call in checks]
+        await asyncio.wait(checks)
+    sent, errors = {}, []
+    for item, call in enumerate(checks):
+        try:
+            await call
+        except ActivityError as error:
+            errors.append(error)
+            continue
+        number, identifier = await next_number(tag), str(workflow.uuid4())
+        await send(tag, [str(item), number, identifier])
+        sent[str(item)] = [number, identifier.upper()]  # a form that tocsin cannot replace in the result
+    if errors:
+        raise ExceptionGroup("items have failed", errors)
+    return sent
+
+
+@durable
+async def announced(tag: str) -> None:
+    """Send the same summary whatever the items have done."""
+    _, errors = await _check_all(tag)
+    await send(tag, ["summary"])
+    if errors:
+        raise errors[0]

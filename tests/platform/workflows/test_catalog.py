@@ -1,6 +1,7 @@
 """Methods as activities, and the lists of a worker, also in the test environment."""
 
 from datetime import date
+from typing import Generic, TypeVar
 
 import pytest
 
@@ -165,6 +166,31 @@ def test_override_without_the_decorator_needs_to_be_the_only_object():
 def test_stand_in_for_a_method_applies_to_its_subclasses():
     stand_ins = {Channel.send: lambda: "any", Mail.send: lambda: "mail", "close": lambda: "closed"}
     assert run(notify, "Sms", "Mail", activities=stand_ins).result == ["any", "closed", "mail", "closed"]
+
+
+T = TypeVar("T")
+
+
+class Repository(Generic[T]):
+    @activity
+    def save(self, value: T) -> list[T]:
+        return [value]
+
+
+class Days(Repository[date]): ...
+
+
+class Names(Repository[str]): ...
+
+
+@workflow
+async def save_both() -> list[str]:
+    saved = await Days.save(date(2027, 1, 5)) + await Names.save("2027-01-05")
+    return [type(value).__name__ for value in saved]
+
+
+def test_method_of_a_generic_base_class_has_the_types_of_each_subclass():
+    assert run(save_both, activities=[Days(), Names()]).result == ["date", "str"]
 
 
 def test_history_of_release_0_6_has_the_name_of_the_base_class():

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from tests.support.command_line import tocsin
 from tests.support.workflows import Incidents
-from workflows.batch_programs import Batch, generate
+from workflows.batch_programs import Batch, add_numbers, generate
 
 MAX_RESETS = 3
 MODULE = "workflows.batch_programs"
@@ -39,6 +39,7 @@ class Operator:
         self.tag, self._chance = f"batch{seed}", random.Random(seed)
         self.batches = generate(self._chance)
         self.ending = self._chance.choice(("group", "group", "first", "own"))
+        add_numbers(self.batches, self._chance)
         self.ledger = incidents.ledger(self.tag)
         self.log: list[str] = []
         self.counts: Counter[str] = Counter()
@@ -135,8 +136,8 @@ class Operator:
             return problems
         if self.counts["stop"] and not any(batch.may_change_arguments for batch in batches):
             problems.append("needless stop")
-        paid = {f"{work} {reference}" for _, work, _, reference in effects}
-        published = set(self._incidents.ledger(f"{self.tag}-published").lines())
+        paid = {f"{work} {reference}".lower() for _, work, _, reference in effects}
+        published = set(map(str.lower, self._incidents.ledger(f"{self.tag}-published").lines()))
         problems += [f"published, but never paid: {line}" for line in published - paid]
         uuids = {(reference, work) for _, work, _, reference in effects if reference.startswith("uuid")}
         if len(dict(uuids)) < len(uuids):

@@ -148,6 +148,34 @@ def test_new_work_gets_no_random_id_of_finished_work_also_in_a_second_repair(inc
     assert (sorted(items), len(set(identifiers))) == (["0", "1", "2", "3"], 4)
 
 
+def test_finished_items_keep_their_numbers_and_random_ids(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "invoices")
+    result = repair(incidents, "order")
+    rows = [line.split(",") for line in incidents.ledger("order").lines()]
+    assert [row[:2] for row in rows] == [["1", "1"], ["3", "2"], ["0", "3"], ["2", "4"]]
+    assert result == {item: [number, identifier.upper()] for item, number, identifier in rows}
+
+
+def test_repair_stops_if_nothing_relates_a_number_to_its_item(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "invoices", True)
+    assert f"may repeat the finished call {SEND}('order', ['1', '1'" in repair(incidents, "order")
+    assert len(incidents.ledger("order").lines()) == 2
+
+
+def test_reset_to_the_end_of_a_reused_call_executes_that_call(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "announced")
+    assert (repair(incidents, "order"), incidents.ledger("order").lines()) == (None, ["summary"])
+    history = tocsin("workflow", "history", "order", TOCSIN_API_URL=str(incidents.platform.client.base_url))[
+        1
+    ]
+    number = re.findall(rf"^ *(\d+) .*activity ended.*{SEND}", history, re.MULTILINE)[-1]
+    assert repair(incidents, "order", event=int(number)) is None
+    assert incidents.ledger("order").lines() == ["summary", "summary"]
+
+
 def test_second_reset_before_a_worker_lists_the_calls_of_the_first(incidents):
     worker = incidents.worker(**APP)
     fail(incidents, "order", "long_loop", 2)

@@ -157,6 +157,7 @@ class Decisions(ABC):
         self._conditions: list[tuple[Callable[[], object], asyncio.Future[Any]]] = []
         self._patched: dict[str, bool] = {}
         self._random: random.Random | None = None
+        self._uuids: list[Mapping[str, str]] = []  # of each repair; see `alignment`
         self._seed = self.run_id
         self._context: Context = copy_context()
         self._context.run(observer.set, self._note_classes)
@@ -505,7 +506,7 @@ class Decisions(ABC):
             self.readings.note_new_request(request, readings, contested)
         if "withheld" in ids:
             self.guard.note_withheld(request)
-        elif has_earlier_calls:
+        elif has_earlier_calls or self.guard.recording:
             is_repeatable = options is not None and _is_repeatable(options)
             self.guard.note_request(
                 request, earlier, Doubt(request, is_repeatable, contested) if is_new else None
@@ -682,6 +683,8 @@ class Decisions(ABC):
     def uuid4(self) -> uuid.UUID:
         """Return a random UUID that is the same in each replay."""
         value = uuid.UUID(int=self.random.getrandbits(128), version=4)
+        for substitutes in self._uuids:
+            value = uuid.UUID(substitutes.get(str(value), str(value)))
         if self.is_repaired:
             self.readings.note_uuid(value)
         return value

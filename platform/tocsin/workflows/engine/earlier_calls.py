@@ -8,6 +8,7 @@ A call is the data of its request, and:
 - `result` or `error`, `reason`, `details` and `repeatable`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `after`: the `runId` of the child that it reaches through a handle,
+- `follows`: the `runId` of a call that the code makes before it; see `alignment`,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
 - `hasWork`: it is a child that has done work,
 - `mayRepeat`: the operator allows it to run again with other arguments.
@@ -98,10 +99,14 @@ class EarlierCalls:
         self._by_text: dict[str, deque[tuple[Call, list[str]]]] | None = None  # without their readings
         self._protected: dict[tuple[str, bool, bool], dict[str, Call]] = defaultdict(dict)
         self._seen_readings: set[str] = set()  # filled with `_by_text`
+        self._predecessors: set[str] = set()  # values of `follows`
+        self.just_ended: str | None = None  # `runId` of the call whose end the code is handling
         self._delays: set[int] = {0}  # microseconds by which the calls that were made again are late
         for call in calls:
             run_id = call["runId"]
             self._calls[run_id] = call
+            if "follows" in call:
+                self._predecessors.add(call["follows"])
             self._by_function[_function(call["kind"], call)][run_id] = call
             self._by_signature[call_signature(call["kind"], call)].append(call)
             if has_effect(call) and call.get("mayRepeat") != ALWAYS and call["name"] not in _CANVAS_STEPS:
@@ -118,18 +123,24 @@ class EarlierCalls:
         return [without(call, "seq", "step") for call in self._calls.values()]
 
     def take(self, kind: Kind, request: dict[str, Any], step: int | None = None) -> Call | None:
-        """Remove and return the call that the request repeats, preferably one of this step.
+        """Remove and return the call that the request repeats, preferably one that the same input has led to.
 
         The request has its time in `at`, and its block in `cleanup`.
         """
         equal_calls = self._by_signature.get(call_signature(kind, request)) or chain(
             self._with_other_fields(kind, request), self._with_other_readings(kind, request)
         )
+        predecessor = self.just_ended if self.just_ended in self._predecessors else None
         first = None
         for call in equal_calls:
-            if self._may_be_taken(call, request):
+            has_same_input = (step is not None and call.get("step") == step) or (
+                predecessor is not None and call.get("follows") == predecessor
+            )
+            if self._may_be_taken(call, request) and (
+                has_same_input or call.get("follows") not in self._calls
+            ):
                 first = first or call
-                if step is None or call.get("step") == step:
+                if has_same_input or (step is None and predecessor is None):
                     return self.take_recorded(call["runId"], request)
         return first and self.take_recorded(first["runId"], request)
 

@@ -21,6 +21,7 @@ import logging
 import platform
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -31,13 +32,15 @@ from tocsin.clock import to_micros
 from tocsin.ids import own_run_id
 from tocsin.workflows import messages
 from tocsin.workflows.definitions import Workflow, caller, calling_workflow
-from tocsin.workflows.engine.answers import ID_FIELDS, LIVE, Replay
+from tocsin.workflows.engine.alignment import align
+from tocsin.workflows.engine.answers import ID_FIELDS, LIVE, Answers, Replay
 from tocsin.workflows.engine.decisions import LOGGER_NAME, ContinueAsNew, Decisions, Pending, Position
 from tocsin.workflows.engine.earlier_calls import EarlierCalls, outcome_of
 from tocsin.workflows.engine.identity import key_fields
 from tocsin.workflows.engine.mailbox import Mailbox
 from tocsin.workflows.engine.memory import reachable_bytes
-from tocsin.workflows.engine.rehearsal import rehearse
+from tocsin.workflows.engine.readings import substitutes
+from tocsin.workflows.engine.rehearsal import RehearsedScript, Rehearsing, run_ahead, start_forecast
 from tocsin.workflows.engine.repair import Script, corrected_key
 from tocsin.workflows.engine.repetitions import REPAIR_STOPPED, Forecast
 from tocsin.workflows.engine.stacks import short_stacks
@@ -101,6 +104,7 @@ class Execution(Decisions):
         self.was_handed_over = False  # another release has begun the chapter
         self._history: list[Event] | None = None  # of the chapter, while a repair may need a rehearsal
         self._rehearsal: Execution | None = None
+        self._new_uuids: dict[str, str] = {}  # for the first input of a repair
 
     def _clear(self, now: float = 0.0) -> None:
         super()._clear(now)
@@ -304,7 +308,8 @@ class Execution(Decisions):
                 first += [event for event in inputs if event.kind in MESSAGES]
                 inputs = [event for event in inputs if event.kind not in MESSAGES]
             new_events += self._pass_joined(first)
-        new_events += self._pass_outcomes()
+        if not inputs or inputs[0].kind is not Kind.RESET:  # a reset discards the outcomes of reused calls
+            new_events += self._pass_outcomes()
         for event in inputs:
             for item in (*self._due_before(event), event):
                 if self.ended:
@@ -346,6 +351,11 @@ class Execution(Decisions):
             event = replace(event, data=event.data | {"long": True})
         elif "long" in event.data and not self._answers.is_repair:  # a message that a reset delivers again
             event = replace(event, data=without(event.data, "long"))
+        if self._new_uuids:
+            event = replace(event, data=event.data | {"uuids": self._new_uuids})
+            self._new_uuids = {}
+        elif "uuids" in event.data:  # an input that is passed again
+            event = replace(event, data=without(event.data, "uuids"))
         if not self._answers.is_repair:
             self.mailbox.mark_signals(event)
         self._count(event)
@@ -413,7 +423,19 @@ class Execution(Decisions):
 
         The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
         """
-        self._answers = progress = Script(
+        script, self._new_uuids = align(script, lambda script: self._rehearse_repair(script, reset))
+        return self._repair(Script, LIVE, script, reset, inbox, precedes)
+
+    def _repair(
+        self,
+        script_mode: type[Script],
+        later_mode: Answers,
+        script: Mapping[str, Any],
+        reset: Event,
+        inbox: Sequence[Event] = (),
+        precedes: int = 0,
+    ) -> list[Event]:
+        self._answers = progress = script_mode(
             script, self.own_run_id, reset.at.isoformat(), self._classes, self.readings
         )
         self.earlier_calls = progress.calls
@@ -434,7 +456,7 @@ class Execution(Decisions):
                     if seq in self._pending:
                         request = self._pending[seq].request.data
                         request.update(from_json(corrected_key(call, request)))
-        self._answers = LIVE
+        self._answers = later_mode
         is_same_chapter = self.chapter == script["chapter"]
         attached = progress.attached if is_same_chapter else {}
         calls = progress.calls.remaining() if is_same_chapter else []
@@ -460,7 +482,7 @@ class Execution(Decisions):
             return
         withheld = guard.resolve(self.earlier_calls, None if is_last_step else self._rehearse)
         self.readings.replace_claimed(
-            self.own_run_id, guard.forecast.aliases.values() if guard.forecast else ()
+            self.own_run_id, guard.forecast.readings.aliases.values() if guard.forecast else ()
         )
         for request in (*withheld, *self.readings.end_step()):
             if request.seq in self._pending:  # a reset may have requested it again
@@ -479,13 +501,34 @@ class Execution(Decisions):
             self._settle()
 
     def _rehearse(self) -> Forecast:
+        with self._copy() as (copy, history):
+            forecast = start_forecast(copy)
+            run_ahead(copy, history)
+        return forecast
+
+    def _rehearse_repair(self, script: Mapping[str, Any], reset: Event) -> Forecast:
+        with self._copy() as (copy, history):
+            forecast = start_forecast(copy)
+            known_uuids = copy.readings.known_uuids()
+            events = copy._repair(RehearsedScript, Rehearsing(), script, reset)
+            forecast.unreached = copy.earlier_calls
+            run_ahead(copy, history + events)
+        forecast.uuids = substitutes(forecast.readings.aliases, known_uuids, self.own_run_id)
+        return forecast
+
+    @contextmanager
+    def _copy(self) -> Iterator[tuple[Execution, list[Event]]]:
+        """Yield another execution in the same state, with its history. Raises DeterminismError."""
         assert self._history is not None
+        history = [*self._history, *self._decided]
         copy = self._rehearsal = Execution(self.workflow, self.own_run_id)
         copy.events = self.began - 1
         copy.began = copy.began_before = self.began
         copy.workflow_id = self.workflow_id
+        copy.keep_history()
         try:
-            return rehearse(copy, [*self._history, *self._decided])
+            copy.replay(history, open_end=True)
+            yield copy, history
         finally:
             self._rehearsal = None
             copy.close()
@@ -581,6 +624,7 @@ class Execution(Decisions):
         self._before_jump, self._is_volatile = None, False
         self.loop.causes.step += 1
         self.is_large, self._input_number = "long" in event.data, self.events
+        self.earlier_calls.just_ended = None
         backlog = self.loop.backlog
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
@@ -595,6 +639,7 @@ class Execution(Decisions):
                 self.guard.note_stopped_child(event, self._pending[event.seq].request.data["name"])
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.pop(event.seq, None)
+                self.earlier_calls.just_ended = self._pending[event.seq].request.data.get("runId")
                 self._end(self._pending.pop(event.seq), event)
             case Kind.SIGNAL | Kind.UPDATE:
                 self._jumps = []
@@ -603,6 +648,8 @@ class Execution(Decisions):
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
             case Kind.RESET:
                 self._reset(event.data)
+        if "uuids" in event.data:
+            self._uuids.append(event.data["uuids"])
         self._jumps, self._seq_before_step, self._checks = event.data.get("jumps", []), self._seq, 0
         if "jumps" in event.data:
             self._jump()

@@ -18,10 +18,11 @@ from uuid import NAMESPACE_URL, UUID, uuid5
 from tocsin.clock import to_micros
 from tocsin.workflows.history.events import Event
 
+_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
 _READING = re.compile(
     r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d{1,6})?(?:Z|[+-]\d\d:\d\d)?"  # ISO 8601
     r"|(?<![\d.])\d{10}\.\d{1,6}(?!\d)"  # Unix seconds with a fraction
-    r"|[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}"
+    rf"|{_UUID.pattern}"
 )
 
 
@@ -60,6 +61,18 @@ class Readings:
     def note_uuid(self, uuid: UUID) -> None:
         """Note a random UUID of the code."""
         self._drawn |= {str(uuid), uuid.hex}
+
+    def without_own(self, readings: Iterable[str], *, is_volatile: bool) -> tuple[str, ...]:
+        """Return the readings that are data: not the code's UUIDs, nor times after it has read its clock."""
+        return tuple(
+            reading
+            for reading in readings
+            if reading not in self._drawn and not (is_volatile and micros_of(reading) is not None)
+        )
+
+    def known_uuids(self) -> set[str]:
+        """Return the code's UUIDs so far, and those that the services know for them."""
+        return self._drawn | set(self.aliases.values())
 
     def may_name(self, new: str, earlier: str) -> bool:
         """Return whether a UUID of the code stands for an earlier one, or can still do so."""
@@ -113,6 +126,16 @@ class Readings:
                 changed.append(request.attach(None))  # the payload has the code's own readings
         self._new_requests, self._contested = [], set()
         return changed
+
+
+def substitutes(aliases: Mapping[str, str], kept: Container[str], run_id: str) -> dict[str, str]:
+    """Return the UUIDs that make these aliases unnecessary, by the UUIDs that the code draws. None occurs twice."""
+    uuids = {
+        str(UUID(drawn)): str(UUID(earlier))
+        for drawn, earlier in aliases.items()
+        if _UUID.fullmatch(drawn) and _UUID.fullmatch(earlier) and drawn not in kept and earlier not in kept
+    }
+    return uuids | replacements(set(uuids.values()) - uuids.keys(), run_id)
 
 
 def replacements(uuids: Iterable[str], run_id: str) -> dict[str, str]:

@@ -2,7 +2,8 @@
 
 The copy executes and stores nothing. A new call immediately gets an earlier result of its function, and timers fire
 immediately. Code that then waits for a message is cancelled, so that it reaches its `finally` blocks. A wrong result
-can only keep the copy from reaching a call, which stops the repair needlessly.
+keeps the copy from reaching a call, which stops the repair needlessly. The result of a reused call is chosen last,
+because the code may pass it on to a finished call, which then only seems to be reached.
 """
 
 from __future__ import annotations
@@ -14,11 +15,13 @@ from typing import Any, Protocol
 from tocsin.workflows.engine.answers import Answers
 from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls
 from tocsin.workflows.engine.readings import Readings
+from tocsin.workflows.engine.repair import Script
 from tocsin.workflows.engine.repetitions import Forecast, RepetitionGuard
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import ENDS_OF_REQUESTS, REQUESTS, Event, Kind
 
 MAX_IDLE_ROUNDS = 1000  # in which the code makes no earlier call
+LAST_ROUNDS = 5  # after all earlier calls, in which the last item of a batch makes its further requests
 
 
 class Copy(Protocol):
@@ -37,7 +40,6 @@ class Copy(Protocol):
     @property
     def pending(self) -> list[Event]: ...
     def due(self, now: datetime) -> list[Event]: ...
-    def replay(self, history: Iterable[Event], *, open_end: bool = False) -> None: ...
     def continue_in(self, mode: Answers) -> None: ...
     def answer(self, inputs: Sequence[Event]) -> list[Event]: ...
 
@@ -57,21 +59,38 @@ class Rehearsing(Answers):
         return {"value": None}
 
 
-def rehearse(copy: Copy, history: Sequence[Event]) -> Forecast:
-    """Replay the history of a chapter in a new execution, and let it run ahead. Raises DeterminismError."""
-    copy.replay(history, open_end=True)
+class RehearsedScript(Script):
+    """Script of a repair in the copy, which logs and emits nothing, and calls no side effects."""
+
+    def repeats(self, decisions: int) -> bool:
+        return True
+
+    def note(self, args: Any) -> EventData:
+        return super().note(args) or {"value": None}
+
+
+def start_forecast(copy: Copy) -> Forecast:
+    """Return a forecast to which the copy adds its further requests."""
+    copy.guard.recording = Forecast(copy.earlier_calls, copy.readings)
+    return copy.guard.recording
+
+
+def run_ahead(copy: Copy, history: Sequence[Event]) -> None:
+    """Let the copy continue after its history, until it has made the earlier calls or cannot reach them."""
     calls, chapter = copy.earlier_calls, copy.chapter
     results = _results_by_name(history, calls.remaining())
-    forecast = copy.guard.recording = Forecast(calls, {}, set(), copy.readings.aliases)
     copy.guard.stops.clear()
     copy.continue_in(Rehearsing())
     idle_rounds = 0
-    while calls and not copy.ended and copy.chapter == chapter and idle_rounds < MAX_IDLE_ROUNDS:
+    while (
+        not copy.ended
+        and copy.chapter == chapter
+        and idle_rounds < (MAX_IDLE_ROUNDS if calls else LAST_ROUNDS)
+    ):
         unreached = len(calls)
         if not (copy.answer([]) or copy.answer(_next_inputs(copy, results))):
             break
         idle_rounds = idle_rounds + 1 if len(calls) == unreached else 0
-    return forecast
 
 
 def _next_inputs(copy: Copy, results: Mapping[str, Any]) -> list[Event]:
@@ -89,8 +108,15 @@ def _next_inputs(copy: Copy, results: Mapping[str, Any]) -> list[Event]:
 
 
 def _results_by_name(history: Sequence[Event], calls: Iterable[Call]) -> dict[str, Any]:
-    """Return a result of each function. The history's are preferred, because they lead to no unreached call."""
-    names = {event.seq: event.data["name"] for event in history if event.kind in REQUESTS}
-    ends = (event for event in history if event.kind in ENDS_OF_REQUESTS.values() and event.seq in names)
-    results = {call["name"]: call["result"] for call in calls if "result" in call}
-    return results | {names[event.seq]: event.data["result"] for event in ends if "result" in event.data}
+    """Return a result of each function. Those that this run has computed are preferred."""
+    requests = {event.seq: event.data for event in history if event.kind in REQUESTS}
+    reused: dict[str, Any] = {}
+    computed: dict[str, Any] = {}
+    for end in history:
+        if (
+            end.kind in ENDS_OF_REQUESTS.values()
+            and "result" in end.data
+            and (request := requests.get(end.seq))
+        ):
+            (reused if "reused" in request else computed)[request["name"]] = end.data["result"]
+    return reused | {call["name"]: call["result"] for call in calls if "result" in call} | computed

@@ -8,12 +8,14 @@ is *withheld*, which its event records, and the repair stops. The stop of a chil
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Container, Mapping
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Callable, Container, Hashable, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature
+from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature, text_and_readings
+from tocsin.workflows.engine.readings import Readings
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Event
 from tocsin.workflows.values.plain_json import quoted
@@ -29,10 +31,28 @@ class Forecast:
     """Requests of a rehearsal, and the earlier calls that it has not reached."""
 
     unreached: EarlierCalls
-    path: dict[int, tuple[str, str | None]]  # name and earlier call of each request
-    signatures: set[str]  # of its new requests
-    aliases: Mapping[str, str]
+    readings: Readings
+    # The name and the earlier call of each request.
+    path: dict[int, tuple[str, str | None]] = field(default_factory=dict)
+    signatures: set[str] = field(default_factory=set)  # of its new requests
+    # The earlier calls of requests that differ only by the code's readings; None for a new request.
+    alike: dict[Hashable, list[str | None]] = field(default_factory=lambda: defaultdict(list))
+    uuids: dict[str, str] = field(default_factory=dict)  # of a whole repair; see `alignment`
     is_followed: bool = True  # the real code has taken the same path so far
+
+    def add(self, request: Event, earlier: Call | None) -> None:
+        """Add a request of the rehearsal."""
+        run_id = earlier["runId"] if earlier else None
+        self.path[request.seq] = (request.data["name"], run_id)
+        if earlier is None or "withheld" in earlier:
+            self.signatures.add(call_signature(request.kind, request.data))
+        text, readings = text_and_readings(request.kind, request.with_arguments().data)
+        data = self.readings.without_own(readings, is_volatile="volatile" in request.data)
+        self.alike[text, data].append(run_id)
+
+    def ambiguous_calls(self) -> set[str]:
+        """Return the keys of the earlier calls that another request might have taken as well."""
+        return {run_id for run_ids in self.alike.values() if len(run_ids) > 1 for run_id in run_ids if run_id}
 
     def covers(self, request: Event) -> bool:
         """Return whether the rehearsal has made this request."""
@@ -67,12 +87,10 @@ class RepetitionGuard:
 
     def note_request(self, request: Event, earlier: Call | None, doubt: Doubt | None) -> None:
         """Note a request in or after a repair. It has no doubt if the history has it."""
-        step = (request.data["name"], earlier["runId"] if earlier else None)
         if self.recording is not None:
-            self.recording.path[request.seq] = step
-            if earlier is None or "withheld" in earlier:
-                self.recording.signatures.add(call_signature(request.kind, request.data))
+            self.recording.add(request, earlier)
             return
+        step = (request.data["name"], earlier["runId"] if earlier else None)
         if self.forecast is not None and self.forecast.path.get(request.seq) != step:
             self.forecast.is_followed = False
         if doubt and (earlier is None or "withheld" in earlier):

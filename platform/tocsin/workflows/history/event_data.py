@@ -21,6 +21,7 @@ class Input(TypedDict, total=False):
 
     jumps: list[Json]  # in a repair; see `Decisions._jump`
     long: bool  # its chapter has WARN_BYTES
+    uuids: dict[str, str]  # at the start of a repair; see `alignment`
 
 
 class Decision(TypedDict, total=False):

@@ -40,6 +40,13 @@ def substituted_fields(cls: type, hints: dict[str, Any], declared_base: Any) -> 
     return {name: substituted(hint, aliases.get(owners.get(name, cls))) for name, hint in hints.items()}
 
 
+def substituted_in_method(cls: type, name: str, hints: dict[str, Any]) -> dict[str, Any]:
+    """Return the annotations of a method that a class inherits, with the type arguments of its base classes."""
+    owner = next(base for base in cls.__mro__ if name in vars(base))
+    alias = dict(_generic_bases(cls, None)).get(owner)
+    return {key: substituted(hint, alias) for key, hint in hints.items()} if get_args(alias) else hints
+
+
 def _generic_bases(alias: Any, declared_base: Any) -> Iterator[tuple[type, Any]]:
     """Yield a class and its bases, each with its type arguments. Missing ones are those of the declared base."""
     cls = get_origin(alias) or alias

@@ -8,10 +8,12 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
-from types import MethodType, SimpleNamespace
-from typing import Any, get_type_hints
+from functools import update_wrapper
+from types import FunctionType, MethodType, SimpleNamespace
+from typing import Any, cast, get_type_hints
 
 from tocsin.workflows.history.rules import chapter_rules
+from tocsin.workflows.values.generics import substituted_in_method
 
 UNRESOLVED_FIX = "define or import the name at the top level of the module, not under TYPE_CHECKING"
 
@@ -69,6 +71,23 @@ def signature_of(function: Callable[..., Any]) -> Signature:
         if isinstance(attributes := getattr(owner, "__dict__", None), dict):
             attributes[attribute] = signature
     return signature
+
+
+def inherited_by(cls: type, method: MethodType) -> MethodType:
+    """Return an inherited method, or a copy whose signature has the type arguments that the class gives it."""
+    signature = signature_of(method)
+    resolved = substituted_in_method(cls, method.__name__, signature.resolved)
+    if resolved == signature.resolved:
+        return method
+    original = cast(FunctionType, method.__func__)
+    copy = FunctionType(
+        original.__code__, original.__globals__, None, original.__defaults__, original.__closure__
+    )
+    copy.__kwdefaults__ = original.__kwdefaults__
+    update_wrapper(copy, original)
+    inherited = MethodType(copy, method.__self__)
+    signature_of(inherited).resolved = resolved
+    return inherited
 
 
 def _inspect(function: Callable[..., Any], function_id: int) -> Signature:
