@@ -58,6 +58,20 @@ class LockedTask(Task):
         return EagerResult(None, None, "REJECTED")
 
 
+class SingletonTask(Task):
+    """Base class that holds a lock from sending to the end of the task, as celery-singleton does."""
+
+    def apply_async(self, args=None, kwargs=None, task_id=None, **options):
+        if self.app.store.set("singleton", task_id, nx=True):
+            return super().apply_async(args, kwargs, task_id=task_id, **options)
+        return self.AsyncResult(self.app.store.get("singleton").decode())
+
+    def on_success(self, *_):
+        self.app.store.delete("singleton")
+
+    on_failure = on_success
+
+
 VARIANTS = {
     "sealed": {"serializer": "sealed"},
     "pickled": {"serializer": "pickle", "compression": "zlib"},
@@ -213,6 +227,18 @@ def make_app(broker: str, redis_url: str) -> Celery:
         record(self, case)
 
     task(locked, base=LockedTask)
+
+    def singleton(self, *, case):
+        record(self, case)
+
+    task(singleton, base=SingletonTask)
+
+    @task
+    def quiet_retry(self, *, case):
+        record(self, case)
+        if not self.request.retries:
+            self.retry(countdown=1, throw=False)
+        return self.request.retries
 
     @task
     def hold_gil(self, *, case):

@@ -171,6 +171,41 @@ def test_retry_that_waits_for_the_broker_keeps_its_lease_and_runs_once(shop):
 
 
 @pytest.mark.slow
+def test_tasks_wait_for_the_end_of_a_broker_outage_without_using_an_attempt(shop):
+    port = urlsplit(shop.platform.broker_url).port
+    with Relay(reserve_port()) as relay, shop.celery_worker("-c 2"):
+        shop.worker(**APP, CANVAS_BROKER=shop.platform.broker_url.replace(f":{port}", f":{relay.port}"))
+        step = shop.start(shop.tasks["echo"].s(7, case="step"), max_attempts=1)
+        job = shop.start_job("echo", "job", retryPolicy={"maxAttempts": 1})
+        wait_for_runs(shop, 2, "finished_at IS NULL AND error LIKE 'the broker did not take%'")
+        relay.lead_to(port)
+        assert (step.result(PATIENCE), shop.platform.wait_for_end(job)["status"]) == (7, "succeeded")
+    assert shop.counts("step", "job") == [1, 1]
+
+
+def test_task_that_returns_after_sending_its_retry_ends_with_that_retry(shop):
+    shop.worker(**APP)
+    with shop.celery_worker("-c 2"):
+        step = shop.start(shop.tasks["quiet_retry"].s(case="step") | shop.tasks["echo"].s(case="next"))
+        job = shop.start_job("quiet_retry", "job")
+        assert (step.result(PATIENCE), shop.platform.wait_for_end(job)["status"]) == (1, "succeeded")
+    assert shop.counts("step", "next", "job") == [2, 1, 2]
+
+
+def test_singleton_is_skipped_while_it_is_queued_and_frees_its_lock_when_it_is_discarded(shop):
+    shop.worker(**APP)
+    queued = shop.start_job("singleton", "queued")
+    wait_for_runs(shop, 1, "suspension = 'callback'")
+    skipped = shop.platform.wait_for_end(shop.start_job("singleton", "skipped"))
+    assert "its class has skipped it in apply_async, because of the task" in skipped["error"]
+    shop.platform.client.post(f"/runs/{queued}/cancel").raise_for_status()
+    with shop.celery_worker("-c 1"):
+        eventually(lambda: not shop.app.store.exists("singleton"))
+        assert shop.platform.wait_for_end(shop.start_job("singleton", "next"))["status"] == "succeeded"
+    assert shop.counts("queued", "skipped", "next") == [0, 0, 1]
+
+
+@pytest.mark.slow
 @ONLY_RABBITMQ
 @pytest.mark.skipif(celery.VERSION < (5, 7), reason="the second copy waits for the busy process")
 def test_death_of_a_task_is_reported_after_its_second_copy_was_discarded(shop):

@@ -24,7 +24,13 @@ from typing import Any, TypeVar
 from celery import Celery
 
 from tocsin import clock
-from tocsin_tasks.celery_tasks.producers import BrokerError, Check, InvalidMessageError, PipelinedProducer
+from tocsin_tasks.celery_tasks.producers import (
+    BrokerError,
+    BrokerOutageError,
+    Check,
+    InvalidMessageError,
+    PipelinedProducer,
+)
 
 T = TypeVar("T")
 BATCH_SECONDS = 0.1  # after which a batch takes no further task
@@ -71,7 +77,10 @@ class Batch:
         try:
             if (producer := self._producer) is None:
                 producer = self._producer = self._take_producer(app)
-                producer.probe()
+                try:
+                    producer.probe()
+                except BrokerError as error:
+                    raise BrokerOutageError(error) from error
             with producer.for_task(partial(self._current.check, check), on_error):
                 yield producer
         except (BrokerError, InvalidMessageError):

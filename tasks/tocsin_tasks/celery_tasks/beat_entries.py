@@ -71,22 +71,27 @@ class BeatEntries(Scheduler):  # type: ignore[misc]
         # Without a last run, Celery would read the app's clock and time zone, which is slow.
         return self.Entry(app=self.app, last_run_at=clock.now(), **fields)
 
-    def send(self, entry: ScheduleEntry, scheduled_at: datetime, producer: Producer, **options: Any) -> None:
-        """Send the entry's task as celery beat does. `options` are added to those of the entry. Raises its errors."""
+    def send(self, entry: ScheduleEntry, scheduled_at: datetime, producer: Producer, **options: Any) -> Any:
+        """Send the entry's task as celery beat does, and return the result of `apply_async`. Raises its errors.
+
+        `options` are added to those of the entry.
+        """
         headers = {**(entry.options.get("headers") or {}), **options.pop("headers", {})}
         expires = expiry(self.app, entry.task, entry.options.get("expires"), scheduled_at)
         entry.options = {**entry.options, **options, "headers": headers, **expires}
         self.apply_entry(entry, producer=producer)
         if (error := getattr(entry, "failure", None)) is not None:
             raise error
+        return getattr(entry, "async_result", None)
 
     def apply_async(self, entry: ScheduleEntry, *args: Any, **kwargs: Any) -> Any:
-        """Keep the error on the entry: `apply_entry` logs it and returns nothing."""
+        """Keep the outcome on the entry: `apply_entry` logs it and returns nothing."""
         try:
-            return super().apply_async(entry, *args, **kwargs)
+            entry.async_result = super().apply_async(entry, *args, **kwargs)
         except Exception as error:
             entry.failure = error.__context__ or error  # which Celery has wrapped in a SchedulingError
             raise
+        return entry.async_result
 
 
 def celery_schedule(document: Mapping[str, Any] | None) -> Any:

@@ -14,6 +14,7 @@ from amqp.exceptions import AMQPError, MessageNacked, NotFound, PreconditionFail
 from celery import Celery
 from kombu.exceptions import OperationalError
 from kombu.messaging import Producer
+from redis.exceptions import OutOfMemoryError, ReadOnlyError
 
 from tocsin.config import topology
 from tocsin.config.queues import is_amqp
@@ -28,7 +29,12 @@ class BrokerError(Exception):
     @classmethod
     def of(cls, error: BaseException) -> BrokerError:
         """Return the failure for an error of kombu or of its transport."""
-        return cls(f"{type(error).__name__}: {error}")
+        kind = BrokerOutageError if isinstance(error, OutOfMemoryError | ReadOnlyError) else cls
+        return kind(f"{type(error).__name__}: {error}")
+
+
+class BrokerOutageError(BrokerError):
+    """State of the broker in which it takes no messages, so that it certainly lacks this one."""
 
 
 class InvalidMessageError(Exception):

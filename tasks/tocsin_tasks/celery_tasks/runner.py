@@ -38,6 +38,7 @@ from uuid import NAMESPACE_URL, uuid5
 
 from celery import Celery, Task
 from celery.app.utils import find_app
+from celery.result import AsyncResult
 from kombu.exceptions import EncodeError
 
 from tocsin import clock
@@ -60,11 +61,23 @@ from tocsin_tasks.celery_tasks.attempt_headers import AttemptHeaders
 from tocsin_tasks.celery_tasks.batches import Batch, Batches
 from tocsin_tasks.celery_tasks.beat_entries import BeatEntries, celery_schedule, expiry
 from tocsin_tasks.celery_tasks.current_rows import CurrentRows, WithdrawnError, renew_connections
-from tocsin_tasks.celery_tasks.inquiry import Inquirer, NoEvidenceError, StepMessages, postponed
+from tocsin_tasks.celery_tasks.inquiry import (
+    OUTAGE_INTERVAL,
+    Inquirer,
+    NoEvidenceError,
+    StepMessages,
+    postponed,
+)
 from tocsin_tasks.celery_tasks.missed_times import MissedTimes
-from tocsin_tasks.celery_tasks.producers import BrokerError, InvalidMessageError, PipelinedProducer
+from tocsin_tasks.celery_tasks.producers import (
+    BrokerError,
+    BrokerOutageError,
+    InvalidMessageError,
+    PipelinedProducer,
+)
 from tocsin_tasks.celery_tasks.signature_task import SignatureTask, read_task
 from tocsin_tasks.celery_tasks.stored_messages import StoredStep
+from tocsin_tasks.celery_tasks.tracking.reporter import RETRY_SECONDS
 from tocsin_tasks.celery_tasks.windows import Window
 from tocsin_tasks.execution.attempts import Attempt
 from tocsin_tasks.execution.outcome import (
@@ -208,7 +221,7 @@ class CeleryRunner(Runner):
             self._missed.note_failed(claimed)
             self._note_failure(str(error))
             log.warning("task_not_sent job=%s error=%s", claimed.job_name, " ".join(str(error).split()))
-            return failed(Reason.CONNECTION, f"the broker did not take the message: {error}")
+            return _refused_by_broker(claimed, task, error)
         self._missed.note_sent(claimed)
         self._failed = None
         return outcome
@@ -343,11 +356,13 @@ class CeleryRunner(Runner):
                     "retry": False,
                 }
                 if entries is not None and entry is not None:
-                    entries.send(entry, claimed.lease.key.scheduled_at, **common)
+                    result = entries.send(entry, claimed.lease.key.scheduled_at, **common)
                 else:
                     # The key of a step has the time at which its workflow began.
                     due_at = clock.now() if claimed.lease.of else claimed.lease.key.scheduled_at
-                    self._send_by_name(app, task, due_at, **common)
+                    result = self._send_by_name(app, task, due_at, **common)
+            if task.completion == "callback":
+                _check_not_skipped(result, task_id)
         except (OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError):
             raise
         except Exception as error:
@@ -365,7 +380,7 @@ class CeleryRunner(Runner):
 
     def _send_by_name(
         self, app: Celery, task: CeleryTask, scheduled_at: datetime, headers: dict[str, Any], **common: Any
-    ) -> None:
+    ) -> Any:
         options: dict[str, Any] = {
             "queue": task.queue,
             "exchange": task.exchange,
@@ -386,7 +401,7 @@ class CeleryRunner(Runner):
         send = (
             registered_task.apply_async if registered_task is not None else partial(app.send_task, task.name)
         )
-        send(list(task.args), dict(task.kwargs), **options)
+        return send(list(task.args), dict(task.kwargs), **options)
 
     def _loaded(self) -> tuple[Celery, BeatEntries | None]:
         """Return the app with its modules, and its entries if it is the team's own. Used by several threads.
@@ -426,6 +441,22 @@ def _has_own_sending(app: Celery, name: str) -> bool:
     """Return whether a task's class overrides `apply_async`, and so must see the broker's errors to free a lock."""
     task = app.tasks.get(name)
     return task is not None and task.__class__.apply_async is not Task.apply_async
+
+
+def _refused_by_broker(claimed: Claimed, task: StoredStep | CeleryTask, error: BrokerError) -> Outcome:
+    """Return a failure, or let a tracked task wait for the end of an outage without using an attempt."""
+    problem = f"the broker did not take the message: {error}"
+    is_tracked = isinstance(task, StoredStep) or task.completion == "callback"
+    if is_tracked and isinstance(error, BrokerOutageError) and claimed.passed_on_seconds < RETRY_SECONDS:
+        return Resume(error=problem, delay=OUTAGE_INTERVAL)
+    return failed(Reason.CONNECTION, problem)
+
+
+def _check_not_skipped(result: object, task_id: str) -> None:
+    """Raise RuntimeError if `apply_async` has returned another task, as a singleton does. No report would come."""
+    if isinstance(result, AsyncResult) and result.id != task_id:
+        instead = f", because of the task {result.id}" if result.id else ""
+        raise RuntimeError(f"its class has skipped it in apply_async{instead}")
 
 
 def _refused_by_app(claimed: Claimed, error: BaseException | None) -> Outcome:

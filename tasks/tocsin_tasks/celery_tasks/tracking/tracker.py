@@ -25,10 +25,10 @@ from typing import Any
 from uuid import uuid4
 from weakref import WeakValueDictionary
 
-from celery import Celery, current_app, current_task, signals, states
+from celery import Celery, Task, current_app, current_task, signals, states
 from celery.app import trace
 from celery.app.task import Context
-from celery.exceptions import Ignore, Reject
+from celery.exceptions import Ignore, Reject, TaskRevokedError
 
 from . import outcomes, recording, steps
 from .delayed import seconds_until
@@ -225,7 +225,8 @@ class Tracker:
             self._report_outcome(attempt, outcomes.of_state(attempt, states.REVOKED, error))
 
     def _report_outcome(self, attempt: Attempt, body: dict[str, Any], *, is_urgent: bool = True) -> None:
-        if not attempt.is_reported:
+        """Report the end of a task, unless it has sent its retry, as `retry(throw=False)` does before it returns."""
+        if not (attempt.is_reported or attempt.is_continued):
             attempt.is_reported = True
             self._reporter.send(attempt.report(body), is_urgent=is_urgent)
 
@@ -243,6 +244,8 @@ def _discard(task: Any, request: Any, *, is_revoked: bool) -> Any:
         # Celery would report an error of the result backend as a failure of the task.
         with suppress(Exception):
             _revoke(task, request)
+        if type(task).apply_async is not Task.apply_async:
+            _release_locks(task, request)
     try:
         raise Ignore
     except Ignore as error:
@@ -258,6 +261,23 @@ def _revoke(task: Any, request: Any) -> None:
             return
     task.backend.mark_as_revoked(request.id, "revoked", request=request, store_result=not task.ignore_result)
     signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
+
+
+def _release_locks(task: Any, request: Any) -> None:
+    """Call the handlers of a failure, in which a class such as a singleton frees what its `apply_async` has taken."""
+    error = TaskRevokedError("its run no longer waits for it")
+    try:
+        raise error
+    except TaskRevokedError:
+        arguments = (request.id, request.args, request.kwargs, trace.ExceptionInfo())
+    task.request_stack.push(request)
+    try:
+        task.on_failure(error, *arguments)
+        task.after_return(states.REVOKED, error, *arguments)
+    except Exception:
+        logger.exception("task_handler_failed task=%s id=%s", task.name, request.id)
+    finally:
+        task.request_stack.pop()
 
 
 def _mentions(value: Any, task_id: str) -> bool:
