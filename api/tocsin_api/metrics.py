@@ -7,6 +7,7 @@ A traced request is a part of the caller's trace, if it has one.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections.abc import Iterator
@@ -30,6 +31,7 @@ from tocsin.clock import monotonic
 from tocsin.telemetry import traces
 from tocsin.telemetry.spans import Span
 from tocsin_api.dispatch import Endpoint
+from tocsin_api.routes import health
 
 _DURATION = Histogram(
     "tocsin_api_request_duration_seconds",
@@ -84,6 +86,8 @@ async def _metrics(request: Request) -> Response:
 
 
 async def _live(request: Request) -> Response:
+    if health.PARTS and (problems := await asyncio.to_thread(health.hung_parts)):
+        return PlainTextResponse("".join(f"{problem}\n" for problem in problems), 503)
     return PlainTextResponse("ok\n")
 
 

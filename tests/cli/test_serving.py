@@ -77,7 +77,10 @@ def test_server_needs_only_a_database_restarts_its_worker_and_drains(serve, rece
     worker = server.part("worker")
     worker.suspend()
     assert server.http.get("/readyz").json()["problems"] == ["worker-1: the process does not respond"]
+    liveness = server.http.get("/livez")
+    assert (liveness.status_code, liveness.text) == (503, "worker-1: the process does not respond\n")
     worker.kill()
+    eventually(lambda: server.http.get("/livez").is_success)
     run = server.start_run("held", f"{receiver.url}/hold")
     receiver.wait_for()
 

@@ -700,6 +700,14 @@ def test_injected_fault_yields_exactly_one_finding(code: str, cluster: Cluster, 
     assert doctor() == []
 
 
+def test_slots_are_not_blamed_for_a_pool_without_a_worker(cluster: Cluster, doctor: Doctor) -> None:
+    with slots_awaited(cluster):
+        cluster.sql.execute("UPDATE overflow SET queue = replace(queue, 'narrow', 'abandoned')")
+        codes = [finding["code"] for finding in doctor()]
+        cluster.sql.execute("UPDATE overflow SET queue = replace(queue, 'abandoned', 'narrow')")
+    assert "slots_awaited" not in codes
+
+
 def test_database_with_a_newer_schema_is_examined(cluster: Cluster, doctor: Doctor) -> None:
     with schema(cluster, "9999"), days_kept(cluster):
         levels = {finding["code"]: finding["level"] for finding in doctor()}

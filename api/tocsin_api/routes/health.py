@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import closing
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import Literal
@@ -128,12 +129,20 @@ def _problem_of(shard: Shard) -> str | None:
     return None
 
 
-def _problems_of_part(name: str) -> list[str]:
+def hung_parts() -> list[str]:
+    """Return the problems of the other processes of `tocsin serve` that only a restart can end."""
+    return [
+        line for lines in _threads.map(partial(_problems_of_part, path="/livez"), PARTS) for line in lines
+    ]
+
+
+def _problems_of_part(name: str, path: str = "/readyz") -> list[str]:
     with closing(HTTPConnection(urlsplit(PARTS[name]).netloc, timeout=TIMEOUT)) as connection:
         try:
-            connection.request("GET", "/readyz")
+            connection.request("GET", path)
             response = connection.getresponse()
             lines = [] if response.status == HTTPStatus.OK else response.read().decode().splitlines()
-        except (OSError, HTTPException):
-            lines = ["the process does not respond"]
+        except (OSError, HTTPException) as error:
+            is_restarting = path == "/livez" and isinstance(error, ConnectionError)
+            lines = [] if is_restarting else ["the process does not respond"]
     return [f"{name}: {line}" for line in lines]

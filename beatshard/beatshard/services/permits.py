@@ -28,6 +28,7 @@ from tocsin.model.policy import WaitingRun
 from tocsin.runtime import crash_points
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.holders import Holders
+from tocsin.store.run_sql import stuck
 from tocsin.store.shards import Shard
 from tocsin.store.shards.connections import transaction
 from tocsin.store.shards.day_ranges import groups
@@ -105,6 +106,8 @@ class PermitGranter(PeriodicService):
         refused = [run for run in candidates if run.key not in granted and not run.has_permit]
         if self._displace(namespace, holders, refused) or self._pass_stalled(namespace, holders, refused):
             return True
+        if self._pass_unserved(holders, refused):
+            return True
         return len(granted) >= MAX_WAITING_RUNS and not refused
 
     def _pass_stalled(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
@@ -118,6 +121,31 @@ class PermitGranter(PeriodicService):
         if self._run_at(permits.home_of(namespace), lambda conn: permits.recent_runs(conn, namespace)) < rate:
             return False
         return self._withdraw(dict.fromkeys(stalled, limit_key), to_end=True)
+
+    def _pass_unserved(self, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
+        """Send runs without a worker to the end of the queue of a shared rate; return whether there were any.
+
+        Runs that only wait for a slot keep their permits, or none would begin while that wait exceeds a minute.
+        """
+        rates = {run.limit_key for run in refused if run.per_minute is not None}
+        unused = {
+            permit.key: permit.limit_key
+            for permit in holders.unused_for_a_minute()
+            if permit.limit_key in rates
+        }
+        first_shard = self._settings.shards.shards[0]
+        if not unused or first_shard not in self._reachable:
+            return False
+        if (served := self._run_in(first_shard, stuck.served_queues)) is None:
+            return False
+        queues = self._read(queue.queues_of, [*unused, *(run.key for run in refused)])
+        needed = {run.limit_key for run in refused if queues.get(run.key) in served}
+        unserved = {
+            key: rate
+            for key, rate in unused.items()
+            if rate in needed and key in queues and queues[key] not in served
+        }
+        return self._withdraw(unserved, to_end=True)
 
     def _displace(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
         """Send the unbegun runs back into the queue that keep higher tiers waiting; return whether there were any."""

@@ -372,6 +372,11 @@ class _Change:
         body = {"reason": self.reason} if self.reason else {}
         changed = self.client.post(f"/backfills/{backfill}/{self.action}", body)
         note(f"{changed['backfillId']} is {changed['state']}")
+        if changed["state"] == "paused" and changed["running"]:
+            runs = counted(changed["running"], "unfinished run")
+            note(
+                f"it still has {runs}; to hold those that have not begun: tocsin job pause {changed['jobName']}"
+            )
         return changed
 
     def _try_send(self, backfill: str) -> Any:

@@ -10,6 +10,7 @@ from tocsin.diagnosis.findings import Finding, finding
 from tocsin.ids import partition_of_name
 from tocsin.store.cluster import teams
 from tocsin.store.cluster.workers import describe_slot_holders, read_slot_holders
+from tocsin.store.runs import backlog
 from tocsin.store.shards.arrays import array
 from tocsin.store.workflows import listing, waits
 
@@ -29,8 +30,8 @@ JOIN jobs USING (partition_id, namespace, name) WHERE deleted_at IS NULL
 _WAIT_SECONDS = 30  # shorter waits for a slot are normal
 # Index: runs_queued, overflow_pkey. Cost: the queued runs.
 _AWAITED_TARGETS = f"""
-SELECT o.target, count(*) FROM live_runs r JOIN overflow o USING (job_id, scheduled_at, attempt)
-WHERE r.status = 'queued' GROUP BY o.target HAVING min(o.added_at) < now() - interval '{_WAIT_SECONDS} s'
+SELECT o.queue, o.target, count(*) FROM live_runs r JOIN overflow o USING (job_id, scheduled_at, attempt)
+WHERE r.status = 'queued' GROUP BY o.queue, o.target HAVING min(o.added_at) < now() - interval '{_WAIT_SECONDS} s'
 """
 _SLOT_HOLDERS = "SELECT slot_holders FROM workers WHERE expires_at > clock_timestamp()"
 
@@ -63,9 +64,12 @@ def slow_targets(cluster: Cluster) -> Iterator[Finding]:
     """Check for runs that workers do not admit, and name the targets that occupy the slots."""
     if cluster.first is None or not _is_complete(cluster):
         return
+    lines = [line for conn in cluster.databases.values() for line in conn.execute(_AWAITED_TARGETS.encode())]
+    workers = backlog.served(cluster.first, {queue for queue, _, _ in lines})
     counts: Counter[str] = Counter()
-    for conn in cluster.databases.values():
-        counts.update(dict(conn.execute(_AWAITED_TARGETS.encode()).fetchall()))
+    for queue, target, count in lines:
+        if workers[queue]:  # the other queues are reported as `queues_unserved`
+            counts[target] += count
     if waits := [f"{count:,} for {target or 'a free slot'}" for target, count in counts.most_common()]:
         holders = read_slot_holders(column for (column,) in cluster.first.execute(_SLOT_HOLDERS))
         in_use = f"; slots in use: {describe_slot_holders(holders)}" if holders else ""

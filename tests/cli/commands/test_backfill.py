@@ -37,7 +37,8 @@ def test_backfills_are_changed_by_the_label_of_their_jobs(
     assert backfill("pause", ids["mail"], *billing)[0] == 2
     assert states() == ["running"] * 3
 
-    code, stdout, _ = backfill("pause", *billing, "--yes", "--reason", "overload", "-o", "json")
+    code, stdout, stderr = backfill("pause", *billing, "--yes", "--reason", "overload", "-o", "json")
+    assert "to hold those that have not begun: tocsin job pause export" in stderr
     assert (code, [item["reason"] for item in json.loads(stdout)]) == (0, ["overload"] * 2)
     assert states() == ["paused", "paused", "running"]
 

@@ -83,6 +83,10 @@ class Holders:
         ranks = {run.rank for run in waiting if run.key.job_id not in stalled_jobs}
         return [key for key, rank in old.items() if rank in ranks]
 
+    def unused_for_a_minute(self) -> list[Permit]:
+        """Return the old permits whose runs still wait for a worker."""
+        return [permit for permit in self._unbegun if permit.is_old]
+
     def rated_runs(self) -> list[RunKey]:
         """Return the runs whose starts a rate counts."""
         return list({permit.key for permit in self._held if permit.is_rated})

@@ -121,6 +121,12 @@ def limits_of(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, tuple[in
     return {RunKey(job, to_micros(at)): (most, per_minute) for job, at, most, per_minute in rows}
 
 
+def queues_of(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, str]:
+    """Return the queues of live runs, in the form of `stuck.ServedQueues`."""
+    rows = conn.execute(sql.QUEUES, tuple(arguments(runs).values())).fetchall()
+    return {RunKey(job, to_micros(at)): name for job, at, name in rows}
+
+
 def starts(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, Starts]:
     """Return the starts of runs, which must be one of their `groups`."""
     rows = conn.execute(Days.of_keys(runs).bind(sql.STARTS), arguments(runs)).fetchall()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.live_lookup import live_run_of
-from tocsin.store.run_sql.routing import MAX_RUNNING, PER_MINUTE, TICKET, rank_of
+from tocsin.store.run_sql.routing import MAX_RUNNING, PER_MINUTE, QUEUE, TICKET, rank_of
 
 
 def queue_order(row: str) -> str:
@@ -86,6 +86,14 @@ LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_i
 # Index: runs_pkey, jobs_pkey.
 LIMITS = f"""
 SELECT k.job_id, k.scheduled_at, {MAX_RUNNING}, {PER_MINUTE}
+FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
+CROSS JOIN {live_run_of("k")} r
+CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
+"""
+
+# Index: runs_pkey, jobs_pkey.
+QUEUES = f"""
+SELECT k.job_id, k.scheduled_at, {QUEUE}
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 CROSS JOIN {live_run_of("k")} r
 CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j

@@ -1,10 +1,13 @@
 """SQL for the workers that get a run, and for the limit that it passes first."""
 
 from tocsin.model.status import Tier
+from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.run_sql.targets import ADMISSION_TARGET_SQL
 
 # The pool of the run `r` of the job `j`, as `config.queues.release_pool` names it.
 POOL = "concat_ws('@', coalesce(r.own ->> 'pool', j.pool), nullif(r.release, 'celery:'))"
+# The queue of the run, in the form of `stuck.ServedQueues`.
+QUEUE = f"concat(CASE WHEN r.task_kind IN {OWN_QUEUES} THEN r.task_kind END, '/', r.tier, '/', {POOL})"
 # The columns of a `QueuedRun` that the run's row does not have.
 MESSAGE_COLUMNS = f"j.name, j.namespace, {POOL} AS pool, {ADMISSION_TARGET_SQL} AS target"
 # `queues.route_of` the queues from which the run may be claimed.

@@ -1,8 +1,7 @@
 """Statements that change a run and keep its status. Those of workers follow the rules of `attempts`."""
 
-from tocsin.model.tasks.task_kinds import OWN_QUEUES
 from tocsin.store.run_sql import time_limits
-from tocsin.store.run_sql.routing import POOL
+from tocsin.store.run_sql.routing import QUEUE
 
 # Index: runs_pkey of the scheduled day. For a poison run, whose claim leaves the start time empty: if the worker dies, only
 # the started run loses an attempt, because the others were only claimed. Repeating it only updates the start time.
@@ -109,8 +108,7 @@ WITH unserved AS MATERIALIZED (
         WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
           AND ON_DAYS(r.scheduled_at)
           AND (r.status = 'queued' AND r.own IS NULL AND r.suspension IS NULL AND r.error IS DISTINCT FROM {_NO_WORKER}
-               AND concat(CASE WHEN r.task_kind IN {OWN_QUEUES} THEN r.task_kind END, '/', r.tier, '/', {POOL})
-                   <> ALL(%(served)s::text[])) IS TRUE
+               AND {QUEUE} <> ALL(%(served)s::text[])) IS TRUE
         FOR NO KEY UPDATE SKIP LOCKED
     ) r
     WHERE j.extras ? 'notify'

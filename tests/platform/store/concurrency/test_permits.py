@@ -312,6 +312,40 @@ def test_run_without_a_worker_does_not_keep_the_rate_of_its_team(
     assert statuses() == ["waiting", "queued"]
 
 
+@pytest.mark.parametrize(
+    ("served_pools", "expected"),
+    [
+        (["second"], ["waiting", "queued"]),
+        (["first", "second"], ["queued", "waiting"]),
+        ([], ["queued", "waiting"]),
+    ],
+    ids=["one pool without a worker", "busy workers", "no worker"],
+)
+def test_run_without_a_worker_does_not_keep_a_shared_rate(
+    bench: Bench, database_url, served_pools, expected
+) -> None:
+    settings = Settings(database_url=database_url)
+    jobs = [due(bench, key="api", perMinute=1) for _ in range(2)]
+    for job, pool in zip(jobs, ("first", "second"), strict=True):
+        bench.conn.execute("UPDATE jobs SET pool = %s WHERE job_id = %s", (pool, job))
+    bench.conn.execute(
+        "INSERT INTO workers (worker_id, tiers, queues, slots, expires_at) VALUES ('w', '{default}', %s, 1, 'infinity')",
+        ([f"tocsin.default.{pool}" for pool in served_pools],),
+    )
+    loop = FakeLoop(settings.shards.shards[0], {permits.home_of("default"): 1})
+
+    def statuses() -> list[str]:
+        with closing(PermitGranter([loop], settings)) as granter:
+            for _ in range(3):
+                fired(bench)
+                granter.run_round()
+        return [status for job in jobs for (status,) in bench.runs(job, "status")]
+
+    assert statuses() == ["queued", "waiting"]
+    bench.conn.execute("UPDATE permits SET granted_at = granted_at - interval '61 s'")
+    assert statuses() == expected
+
+
 def test_run_that_the_previous_release_adds_to_the_queue_has_the_rank_of_its_tier(bench: Bench) -> None:
     bench.job(tier="critical")
     bench.conn.execute(
