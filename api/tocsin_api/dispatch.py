@@ -115,7 +115,9 @@ class _Runtime:
     async def wait(
         self, response: ApiResponse, read: Callable[[], Awaitable[ApiResponse]], seconds: float
     ) -> ApiResponse:
-        waiters, end, woken = self.resources.waiters, monotonic() + seconds, False
+        waiters = self.resources.waiters
+        end = monotonic() + seconds
+        woken = False
         self.in_crowd = self.is_small = True
         while (
             self.may_wait
@@ -277,7 +279,8 @@ async def _stream(
     first = await poll("")
 
     async def chunks() -> AsyncIterator[bytes]:
-        response, last_sent = first, monotonic()
+        response = first
+        last_sent = monotonic()
         while True:
             if response.body:
                 last_sent = monotonic()

@@ -54,7 +54,8 @@ def record_cpu_time() -> None:
     """Add the CPU time since the last call to the sum over all processes."""
     global _recorded_cpu_seconds
     if _CPU_TIME is not None:
-        previous, _recorded_cpu_seconds = _recorded_cpu_seconds, time.process_time()
+        previous = _recorded_cpu_seconds
+        _recorded_cpu_seconds = time.process_time()
         _CPU_TIME.inc(_recorded_cpu_seconds - previous)
 
 

@@ -35,7 +35,8 @@ class Server(uvicorn.Server):
 
     def __init__(self, config: uvicorn.Config, waiters: Waiters, drain: float) -> None:
         super().__init__(config)
-        self._waiters, self._drain = waiters, drain
+        self._waiters = waiters
+        self._drain = drain
         self._closes_at = float("inf")
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:

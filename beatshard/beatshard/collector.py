@@ -73,7 +73,8 @@ class NodeMetrics(Collector):
         yield from self._cluster_totals()
 
     def _cluster_totals(self) -> Iterator[Metric]:
-        states, cluster = self.state.shards, self.state.cluster
+        states = self.state.shards
+        cluster = self.state.cluster
         yield from _shards(states)
         yield from _teams(states)
         yield _waiting_runs(states)

@@ -70,7 +70,8 @@ def publisher_for(settings: Settings) -> Publisher:
     """
     if not settings.has_broker:
         return NoPublisher()
-    urls, spread = settings.broker_urls, settings.queue_spread
+    urls = settings.broker_urls
+    spread = settings.queue_spread
     if is_amqp(urls[0]):
         return RabbitPublisher(
             urls,
@@ -145,7 +146,8 @@ class Node:
             for shard in settings.shards.shards
         ]
         settings.shards.watch(self._wake_all)
-        granter, relay = PermitGranter(self.loops, settings), LinkRelay(self.loops, settings)
+        granter = PermitGranter(self.loops, settings)
+        relay = LinkRelay(self.loops, settings)
         listeners = [
             TriggerListener(loop.shard, (loop.wake, granter.wake), relay.wake) for loop in self.loops
         ]

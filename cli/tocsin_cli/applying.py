@@ -42,7 +42,8 @@ MAX_DELETIONS = 20  # jobs that may be deleted without --max-delete; for large s
 BATCH_SIZE = 1000  # jobs per request
 MAX_BYTES = 2**20  # of a request: the default of TOCSIN_BODY_LIMIT
 CONCURRENCY = 2  # requests: one uses the server while the other waits for the database
-SET, APPLIED = "tocsin.set", "tocsin.applied"
+SET = "tocsin.set"
+APPLIED = "tocsin.applied"
 
 
 def plan(
@@ -67,7 +68,8 @@ def _step(entry: JobFile, existing: dict[str, Any] | None, now: datetime) -> Ste
     """Return the step for one job. Without --set, a job stays in its current set."""
     entry = entry.replacing(existing)
     labels = (existing or {}).get("labels") or {}
-    current_set, applied = labels.get(SET), labels.get(APPLIED)
+    current_set = labels.get(SET)
+    applied = labels.get(APPLIED)
     if SET not in entry.job.labels:
         if not current_set:
             return plan_step(entry, existing, now)
@@ -163,7 +165,8 @@ def apply_changes(
             step.action is Action.DELETE or any(item.field.startswith("after") for item in step.differences)
         )
     )
-    count, failures = 0, []
+    count = 0
+    failures = []
     progress = Progress(len(changes), "checked" if dry_run else "written")
     batches = [changes[max(0, end - BATCH_SIZE) : end] for end in range(len(changes), 0, -BATCH_SIZE)]
     with ThreadPoolExecutor(CONCURRENCY) as pool:

@@ -24,9 +24,14 @@ _ITEM_SECONDS = 1.0  # added to the timeout, because each item has a transaction
 _MAX_NAMED_ITEMS = 5  # items named in messages
 _MAX_ITEMS = 1_000_000
 _PAST_TENSE = {
-    "pause": "paused", "resume": "resumed", "delete": "deleted", "cancel": "cancelled", "retry": "retried",
-    "retry-now": "retried", "terminate": "terminated",
-}  # fmt: skip
+    "pause": "paused",
+    "resume": "resumed",
+    "delete": "deleted",
+    "cancel": "cancelled",
+    "retry": "retried",
+    "retry-now": "retried",
+    "terminate": "terminated",
+}
 
 Jobs = Annotated[
     list[str] | None,
@@ -59,10 +64,13 @@ Status = Annotated[
 Reasons = Annotated[
     str | None,
     typer.Option(
-        "--reason", "--why", metavar="REASON", autocompletion=completion.reasons,
+        "--reason",
+        "--why",
+        metavar="REASON",
+        autocompletion=completion.reasons,
         help="Runs with these reasons, separated by commas: timeout,http_status.",
     ),
-]  # fmt: skip
+]
 Cause = Annotated[
     str | None, typer.Option("--cause", help="Runs with this cause, as `tocsin failure summary` shows it.")
 ]
@@ -205,7 +213,9 @@ def apply_action(
 def _send_batches(
     client: Client, kind: str, action: str, ids: list[str], fields: Mapping[str, Any], output: Format | None
 ) -> int:
-    progress, processed, refused = Progress(len(ids), _PAST_TENSE[action]), 0, []
+    progress = Progress(len(ids), _PAST_TENSE[action])
+    processed = 0
+    refused = []
     path = "/workflow-actions" if kind == "workflows" else f"/{kind}/batch"
     for start in range(0, len(ids), BATCH_SIZE):
         batch = ids[start : start + BATCH_SIZE]

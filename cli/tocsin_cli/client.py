@@ -199,7 +199,8 @@ class Client:
 
     def _unreachable(self, error: UnreachableError) -> Failure:
         if error.code == "not_tocsin":
-            message, fix = str(error), "check --server or TOCSIN_API_URL"
+            message = str(error)
+            fix = "check --server or TOCSIN_API_URL"
         else:
             timed_out = error.code == "timeout"
             message = f"{self.url} {'did not respond in time' if timed_out else 'cannot be reached'}"

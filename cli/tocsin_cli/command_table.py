@@ -79,9 +79,14 @@ SECTIONS: dict[str, dict[str, Entry]] = {
 COMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 # Commands of earlier releases with their modules. They keep working, and are hidden from help and completion.
 OLD_COMMANDS = {
-    "dead": "failure", "whoami": "team", "quota": "team", "audit": "team", "queue": "queue",
-    "partition": "partition", "shard": "shard",
-}  # fmt: skip
+    "dead": "failure",
+    "whoami": "team",
+    "quota": "team",
+    "audit": "team",
+    "queue": "queue",
+    "partition": "partition",
+    "shard": "shard",
+}
 
 
 class LazyGroup(HelpGroup):
@@ -101,7 +106,8 @@ class LazyGroup(HelpGroup):
             command = get_command(import_module(f"tocsin_cli.commands.{module}").app)
             if isinstance(command, TyperGroup):  # maybe because the module has several commands
                 command = command.commands.get(cmd_name, command)
-            command.name, command.hidden = cmd_name, cmd_name in OLD_COMMANDS
+            command.name = cmd_name
+            command.hidden = cmd_name in OLD_COMMANDS
             self.commands[cmd_name] = command
         return self.commands[cmd_name]
 

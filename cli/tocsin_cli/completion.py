@@ -16,7 +16,8 @@ def job_names(context: typer.Context, incomplete: str) -> list[str]:
     """Return the names of the jobs that begin with a text; none if the server does not respond quickly."""
     from tocsin_cli.client import Client
 
-    server, team = context.params.get("server"), context.params.get("team")
+    server = context.params.get("server")
+    team = context.params.get("team")
     profile = context.find_root().params.get("profile")
     try:
         with Client(server, timeout=_TIMEOUT_SECONDS, profile=profile, team=team) as client:

@@ -15,13 +15,31 @@ from tocsin_cli.suggestions import unknown_command
 
 # Names of values whose options declare none; the default is the option's own name, or N for a number.
 _METAVARS = {
-    "--output": "FORMAT", "--time": "FORMAT", "--log-format": "FORMAT", "--tz": "ZONE", "--every": "DURATION",
-    "--at": "TIME", "--timeout": "DURATION", "--start-within": "DURATION", "--succeed-within": "DURATION",
-    "--description": "TEXT", "--body": "TEXT", "--reason": "TEXT", "--overlap": "POLICY", "--gap": "POLICY",
-    "--fold": "POLICY", "--if-running": "POLICY", "--if-ended": "POLICY", "--shift": "DIRECTION",
-    "--set": "NAME", "--by": "FIELDS", "--port": "PORT", "--max-pause": "SECONDS", "--lease": "SECONDS",
+    "--output": "FORMAT",
+    "--time": "FORMAT",
+    "--log-format": "FORMAT",
+    "--tz": "ZONE",
+    "--every": "DURATION",
+    "--at": "TIME",
+    "--timeout": "DURATION",
+    "--start-within": "DURATION",
+    "--succeed-within": "DURATION",
+    "--description": "TEXT",
+    "--body": "TEXT",
+    "--reason": "TEXT",
+    "--overlap": "POLICY",
+    "--gap": "POLICY",
+    "--fold": "POLICY",
+    "--if-running": "POLICY",
+    "--if-ended": "POLICY",
+    "--shift": "DIRECTION",
+    "--set": "NAME",
+    "--by": "FIELDS",
+    "--port": "PORT",
+    "--max-pause": "SECONDS",
+    "--lease": "SECONDS",
     "--settle": "SECONDS",
-}  # fmt: skip
+}
 _CHOICES = re.compile(r"<(?:list\[)?([\w-]+(?:\|[\w-]+)+)\]?>")
 _RANGES = (
     (re.compile(r"([\d.]+)<=x<=([\d.]+)"), r"\1 to \2"),

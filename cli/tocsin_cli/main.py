@@ -105,7 +105,8 @@ def _usage_error(error: Any) -> int:
     if type(error).__name__ == "NoArgsIsHelpError":  # its message is the whole help text
         note(message)
     else:
-        option, suggestion = getattr(error, "option_name", ""), ""
+        option = getattr(error, "option_name", "")
+        suggestion = ""
         if option == "--server" and path == "tocsin":
             suggestion = "--server after the command, or set TOCSIN_API_URL"
         elif type(error).__name__ == "NoSuchOption" and context is not None:

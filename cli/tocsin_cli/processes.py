@@ -75,7 +75,9 @@ class Child:
     ) -> None:
         self.name = name
         self.last_lines: deque[str] = deque(maxlen=_KEPT_LINES)
-        self._command, self._variables, self._capture = [sys.executable, *arguments], variables, capture
+        self._command = [sys.executable, *arguments]
+        self._variables = variables
+        self._capture = capture
         self._input = b""
 
     def start(self, events: Events) -> None:
@@ -209,7 +211,9 @@ def supervise(to_start: Sequence[Child], *, restarts_drained: bool, last: str = 
     Signals are forwarded; the child named `last` gets the first one when the others have ended. If a child crashes
     too often, all are stopped.
     """
-    supervisor, signals, exit_code = Supervisor(), 0, 0
+    supervisor = Supervisor()
+    signals = 0
+    exit_code = 0
     children = supervisor.children
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda received, _: supervisor.events.put(StopSignal(received)))
@@ -240,8 +244,10 @@ def supervise(to_start: Sequence[Child], *, restarts_drained: bool, last: str = 
                         continue
                     logger.error(
                         "process_restarts_exhausted process=%s times=%d within_s=%g formerly=process_given_up",
-                        name, CRASHES, CRASH_WINDOW,
-                    )  # fmt: skip
+                        name,
+                        CRASHES,
+                        CRASH_WINDOW,
+                    )
                     supervisor.events.put(StopSignal(signal.SIGTERM))
                 elif signals == 1 and code == -signal.SIGTERM:
                     code = 0  # it was still starting, and had no signal handler yet

@@ -52,7 +52,8 @@ def report(client: Client, workflow: str, run: dict[str, Any], allowed: Collecti
     seconds = WAIT_SECONDS if run["failedCalls"] or finished else SHORT_WAIT_SECONDS
     state = client.get(f"/workflows/{run['runId']}", waitSec=seconds)
     target = shlex.quote(run["runId"] if parse_run_id(workflow.rpartition("@")[2]) else workflow)
-    command, error = f"tocsin workflow reset {target}", state["error"] or ""
+    command = f"tocsin workflow reset {target}"
+    error = state["error"] or ""
     if state["status"] == "failed" or error.startswith(_STOPPED):
         note(error if error.startswith(_STOPPED) else f"the workflow has failed again: {error}")
         _advise(client, f"/workflows/{run['runId']}/reset", command)

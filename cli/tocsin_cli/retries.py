@@ -33,7 +33,9 @@ def confirm_retry(client: Client, runs: Iterable[str], question: str | None = No
 
 
 def _preview(client: Client, runs: Iterable[str]) -> tuple[int, Counter[str]]:
-    workflows, finished, remaining = 0, Counter[str](), iter(runs)
+    workflows = 0
+    finished = Counter[str]()
+    remaining = iter(runs)
     while batch := list(islice(remaining, _BATCH)):
         preview = client.post("/runs/retry-preview", {"runs": batch})
         workflows += preview["workflows"]

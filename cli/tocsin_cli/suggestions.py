@@ -9,19 +9,47 @@ from tocsin_cli.failures import Failure, usage
 _MIN_SIMILARITY = 0.75
 # Names from job fields or from other programs that users may try, with the options to use instead.
 _OPTIONS = {
-    "--schedule": "--cron, --every or --at", "--interval": "--every", "--timezone": "--tz", "--time-zone": "--tz",
-    "--zone": "--tz", "--retries": "--max-attempts", "--data": "--body or --json", "--concurrency": "--overlap",
-    "--force": "--yes", "--json": "-o json", "--yaml": "-o yaml", "--format": "-o FORMAT", "--task": "--celery",
-    "--state": "--status", "--until": "--to", "--namespace": "--team",
-}  # fmt: skip
+    "--schedule": "--cron, --every or --at",
+    "--interval": "--every",
+    "--timezone": "--tz",
+    "--time-zone": "--tz",
+    "--zone": "--tz",
+    "--retries": "--max-attempts",
+    "--data": "--body or --json",
+    "--concurrency": "--overlap",
+    "--force": "--yes",
+    "--json": "-o json",
+    "--yaml": "-o yaml",
+    "--format": "-o FORMAT",
+    "--task": "--celery",
+    "--state": "--status",
+    "--until": "--to",
+    "--namespace": "--team",
+}
 _SYNONYMS = {
-    "ls": "list", "rm": "delete", "remove": "delete", "show": "get", "describe": "get", "view": "get",
-    "add": "create", "update": "edit", "trigger": "run", "stop": "cancel", "rerun": "retry", "console": "ui",
-}  # fmt: skip
+    "ls": "list",
+    "rm": "delete",
+    "remove": "delete",
+    "show": "get",
+    "describe": "get",
+    "view": "get",
+    "add": "create",
+    "update": "edit",
+    "trigger": "run",
+    "stop": "cancel",
+    "rerun": "retry",
+    "console": "ui",
+}
 _ROOT_COMMANDS = {
-    "version": "--version", "list": "job list", "ls": "job list", "create": "job create", "get": "job get",
-    "logs": "run logs RUN", "retry": "failure retry RUN", "completion": "--install-completion",
-}  # fmt: skip
+    "version": "--version",
+    "list": "job list",
+    "ls": "job list",
+    "create": "job create",
+    "get": "job get",
+    "logs": "run logs RUN",
+    "retry": "failure retry RUN",
+    "completion": "--install-completion",
+}
 
 
 def similar(word: str, names: Collection[str]) -> str:

@@ -80,14 +80,24 @@ def _words(text: str) -> list[str]:
 KINDS = {
     "http": Kind(
         {"url": Field("url")},
-        {"method": Field("method", str.upper), "header": Field("headers", _pairs(":", "--header")),
-         "body": Field("body"), "json": Field("json", _json_body)},
+        {
+            "method": Field("method", str.upper),
+            "header": Field("headers", _pairs(":", "--header")),
+            "body": Field("body"),
+            "json": Field("json", _json_body),
+        },
     ),
     "celery": Kind({"celery": Field("name")}, {**_arguments(_value), "queue": Field("queue")}),
     "docker": Kind(
         {"image": Field("image")},
-        {"entrypoint": Field("command", _words), "arg": Field("args"), "env": Field("env", _pairs("=", "--env")),
-         "memory": Field("memory"), "cpus": Field("cpus"), "network": Field("network")},
+        {
+            "entrypoint": Field("command", _words),
+            "arg": Field("args"),
+            "env": Field("env", _pairs("=", "--env")),
+            "memory": Field("memory"),
+            "cpus": Field("cpus"),
+            "network": Field("network"),
+        },
     ),
     "kubernetes": Kind(
         {"kubernetes": Field("namespace")},
@@ -102,7 +112,7 @@ KINDS = {
         {"slack": Field("slack"), "webhook": Field("webhook"), "email": Field("email", split_items)},
         {"json": Field("json", _json_body)},
     ),
-}  # fmt: skip
+}
 SELECTOR_FIX = "add --url URL, --celery TASK, --function NAME, --workflow FUNCTION or another task option"
 
 

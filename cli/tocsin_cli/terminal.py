@@ -64,7 +64,8 @@ class Progress:
 
     def __init__(self, total: int, verb: str, *, min_logged: int = _MIN_LOGGED) -> None:
         """`verb` describes processed items, such as `paused`."""
-        self._total, self._verb = total, verb
+        self._total = total
+        self._verb = verb
         self.count = self._reported_tenth = 0
         self._has_bar = sys.stderr.isatty() and total > 1
         self._is_logged = total >= max(min_logged, 2)

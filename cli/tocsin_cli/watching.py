@@ -40,7 +40,8 @@ def follow(
     reported_attempt = 0  # number of the last failed attempt that was reported
     reported_fixes: set[str] = set()
     passed_on_error = ""  # while workers pass the run on
-    wait, explain_at = _FIRST_WAIT, start
+    wait = _FIRST_WAIT
+    explain_at = start
     unserved_check_at = start + _UNSERVED_SECONDS
     while True:
         run = _poll(client, path, lost_for=monotonic() - last_response)
@@ -50,10 +51,13 @@ def follow(
             if error := _passed_on_error(run):
                 if error != passed_on_error:
                     note(clean(f"waiting for another worker: {error}"))
-                passed_on_error, reported_state = error, None
+                passed_on_error = error
+                reported_state = None
             elif state != reported_state and not (passed_on_error and _is_on_its_way(run)):
                 passed_on_error = ""
-                reported_state, wait, explain_at = state, _FIRST_WAIT, last_response + _EXPLAIN_SECONDS
+                reported_state = state
+                wait = _FIRST_WAIT
+                explain_at = last_response + _EXPLAIN_SECONDS
                 for failed_attempt in _unreported_failures(run, reported_attempt):
                     report(failed_attempt)
                 report(run)
@@ -74,8 +78,10 @@ def follow(
 
 def warn_if_unserved(client: Client, run: dict[str, Any]) -> None:
     """Watch a new run until a worker executes it, and warn if no worker seems to have its code."""
-    path, deadline = run_path(run["runId"]), monotonic() + _UNSERVED_SECONDS
-    passed_on_error, wait = "", _FIRST_WAIT / 4
+    path = run_path(run["runId"])
+    deadline = monotonic() + _UNSERVED_SECONDS
+    passed_on_error = ""
+    wait = _FIRST_WAIT / 4
     with suppress(Failure):  # the run has been started, whatever happens here
         while monotonic() < deadline:
             time.sleep(wait)
@@ -121,15 +127,18 @@ def follow_backfills(
     """Show progress until the backfills have ended, and return them. Raises Failure (8) after `timeout` seconds."""
     start = last_response = monotonic()
     progress = Progress(sum(backfill["total"] for backfill in backfills), "runs ended", min_logged=1)
-    ended, wait = [], _FIRST_WAIT
+    ended = []
+    wait = _FIRST_WAIT
     for started in backfills:
-        backfill, backfill_id = started, started["backfillId"]
+        backfill = started
+        backfill_id = started["backfillId"]
         while True:
             if latest := _poll(client, f"/backfills/{backfill_id}", lost_for=monotonic() - last_response):
                 if latest["state"] == "paused" != backfill["state"]:
                     note(f"the backfill is paused; continue it with `tocsin backfill resume {backfill_id}`")
                 progress.add(_ended_runs(latest) - _ended_runs(backfill))
-                backfill, last_response = latest, monotonic()
+                backfill = latest
+                last_response = monotonic()
             if backfill["state"] not in ("running", "paused"):
                 break
             if timeout is not None and monotonic() - start + wait > timeout:

@@ -31,6 +31,7 @@ def print_stream(client: Client, workflow: str, after: int, *, as_json: bool) ->
             note(f"[{item.activity}, attempt {item.attempt}]")
         text = item.value if is_text else json.dumps(item.value, ensure_ascii=False) + "\n"
         print(_CONTROL.sub("?", text), end="", flush=True)
-        previous, is_line_open = item, not text.endswith("\n")
+        previous = item
+        is_line_open = not text.endswith("\n")
     if is_line_open:
         print()

@@ -104,7 +104,8 @@ class Document:
         for pointer, place in self.places.items():
             if pointer != "#":
                 index, slash, inner_pointer = pointer.removeprefix("#/").partition("/")
-                item, item_pointer = items[int(index)], f"#{slash}{inner_pointer}"
+                item = items[int(index)]
+                item_pointer = f"#{slash}{inner_pointer}"
                 item.places[item_pointer] = place
                 if pointer in self.floats:
                     item.floats[item_pointer] = self.floats[pointer]
@@ -143,7 +144,9 @@ def read_all(text: str) -> tuple[list[Document], list[YamlError]]:
     documents, fault = _read(text, 0)
     if fault is None:
         return documents, []
-    documents, faults, line_offset = [], [], 0
+    documents = []
+    faults = []
+    line_offset = 0
     for part in _DOCUMENT.split(text):
         parsed, fault = _read(part, line_offset)
         documents += parsed
@@ -157,7 +160,8 @@ def _read(text: str, line_offset: int) -> tuple[list[Document], YamlError | None
     if _is_json(text):
         events = _json_events(text, line_offset)
     elif comment := _json_comment(text):
-        line, line_start = text.count("\n", 0, comment.start()), text.rfind("\n", 0, comment.start())
+        line = text.count("\n", 0, comment.start())
+        line_start = text.rfind("\n", 0, comment.start())
         place = Place(line_offset + line + 1, comment.start() - line_start)
         return [], YamlError(
             place, "JSON does not allow comments", "remove the comment, or begin it with # as in YAML"
@@ -214,7 +218,8 @@ def _json_events(text: str, line_offset: int) -> Iterator[Event]:
         mark = yaml.Mark("", match.start(), line, match.start() - line_start, None, 0)
         match token:
             case "\n":
-                line, line_start = line + 1, match.end()
+                line = line + 1
+                line_start = match.end()
             case "---":
                 yield DocumentStartEvent()
             case "{":

@@ -103,7 +103,8 @@ class TocsinApp(OwnBrokerApp):
         """
         from tocsin_tasks.celery_tasks.runner import app_names
 
-        settings, url = self.settings, self.settings.broker_urls[0]
+        settings = self.settings
+        url = self.settings.broker_urls[0]
         releases = [] if settings.commands else sorted(map(app_release, app_names(settings, self.beat)))
         pools = [release_pool(pool, release) for pool in settings.pool_names for release in releases]
         names = consumed(self.tiers, pools, settings.queue_spread)
@@ -193,7 +194,9 @@ def make_app(
         topology.warn_if_unverified(settings)
     app = TocsinApp("tocsin_tasks")
     app.settings, app.acks, app.counters = settings, Acknowledgements(), Counters()
-    app.beat, app.tiers, app.catalog = beat, tiers, catalog
+    app.beat = beat
+    app.tiers = tiers
+    app.catalog = catalog
     app.stop_requested = threading.Event()
     app.worker_id = f"{socket.gethostname()}-{os.getpid()}-{uuid4().hex[:8]}"
     app.conf.update(_configuration(settings, names))

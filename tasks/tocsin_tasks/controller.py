@@ -27,7 +27,8 @@ class DatabaseController:
     exitcode = 0
 
     def __init__(self, app: TocsinApp, on_ready: Callable[[], None]) -> None:
-        self._app, self._on_ready = app, on_ready
+        self._app = app
+        self._on_ready = on_ready
 
     def start(self) -> None:
         """Run the executor until the worker is stopped, and drain it."""
@@ -88,7 +89,8 @@ class _GuestPool(BasePool):  # type: ignore[misc]
 @contextmanager
 def _without_handlers(signal: Any) -> Iterator[None]:
     """Call no handler of this signal: the team's are for its own workers, and may start servers or send tasks."""
-    handlers, signal.receivers = signal.receivers, []
+    handlers = signal.receivers
+    signal.receivers = []
     try:
         yield
     finally:

@@ -89,7 +89,8 @@ class Worker:
         self._host = Host()
         if substitute.current is not None:
             (stack := ExitStack()).enter_context(substitute.current.worker(self._catalog, self._host))
-            self._ended, self._is_simulated = asyncio.wrap_future(self._stop_requested), True
+            self._ended = asyncio.wrap_future(self._stop_requested)
+            self._is_simulated = True
             self._ended.add_done_callback(lambda _: stack.close())
             return self
         ended: Future[None] = Future()
@@ -193,7 +194,8 @@ class Worker:
                 if not self._is_stopped:
                     self._controller.start()
             finally:
-                self._app, self._is_stopped = None, True
+                self._app = None
+                self._is_stopped = True
         return int(self._controller.exitcode or app.exit_code or 0)
 
     def _report_ready(self, app: TocsinApp) -> None:

@@ -34,10 +34,8 @@ from tocsin_api.auth.session_tokens import Identity
 from tocsin_api.http.responses import ApiError, UnknownKeyError
 
 # Pages directly under `/ui/`, so that their cookies apply to all of it.
-START, RETURN = (
-    "openid",
-    "openid-return",
-)
+START = "openid"
+RETURN = "openid-return"
 STATE = "tocsin_login"
 LOGIN_SECONDS = 600  # time to log in at the provider
 EARLY_SECONDS = 60.0  # before its expiry, a session is renewed
@@ -72,8 +70,10 @@ class OpenIdLogin:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._issuer, self._client_id = settings.oidc_issuer, settings.oidc_client_id
-        self._secret, self._scopes = settings.oidc_client_secret.get_secret_value(), settings.oidc_scopes
+        self._issuer = settings.oidc_issuer
+        self._client_id = settings.oidc_client_id
+        self._secret = settings.oidc_client_secret.get_secret_value()
+        self._scopes = settings.oidc_scopes
         self._box = Fernet(urlsafe_b64encode(sha256(f"tocsin login {self._secret}".encode()).digest()))
         self._console = f"{(settings.api_public_url or settings.api_url).rstrip('/')}/ui/"
         self._renewals: OrderedDict[str, asyncio.Task[Session | None]] = OrderedDict()
@@ -90,10 +90,15 @@ class OpenIdLogin:
         state, nonce, verifier = (secrets.token_urlsafe(length) for length in (16, 16, 48))
         challenge = urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
         parameters = dict(parse_qsl(self._settings.oidc_login_parameters)) | {
-            "response_type": "code", "client_id": self._client_id, "redirect_uri": self._console + RETURN,
-            "scope": self._scopes, "state": state, "nonce": nonce, "code_challenge": challenge,
+            "response_type": "code",
+            "client_id": self._client_id,
+            "redirect_uri": self._console + RETURN,
+            "scope": self._scopes,
+            "state": state,
+            "nonce": nonce,
+            "code_challenge": challenge,
             "code_challenge_method": "S256",
-        }  # fmt: skip
+        }
         address = str((await self._configuration())["authorization_endpoint"])
         next_page = next_page if len(next_page) <= MAX_NEXT_PAGE else ""
         content = {"state": state, "nonce": nonce, "verifier": verifier, "next": next_page}
@@ -113,9 +118,12 @@ class OpenIdLogin:
             raise LoginError(f"the provider refused the login: {reason[:300]}")
         configuration = await self._configuration()
         tokens = await self._request_tokens(
-            configuration, grant_type="authorization_code", code=parameters["code"],
-            redirect_uri=self._console + RETURN, code_verifier=expected["verifier"],
-        )  # fmt: skip
+            configuration,
+            grant_type="authorization_code",
+            code=parameters["code"],
+            redirect_uri=self._console + RETURN,
+            code_verifier=expected["verifier"],
+        )
         if not isinstance(tokens.get("id_token"), str):
             raise LoginError("the provider returned no ID token; the scopes must include `openid`")
         claims = await self._claims(tokens["id_token"])

@@ -29,7 +29,8 @@ def group_of(settings: Settings, claims: Mapping[str, Any]) -> str:
     """Return the group that decides the user's role. Raises ApiError `forbidden`."""
     if (group := matching_group(settings, claims)) is not None:
         return group
-    claim, distributed = settings.oidc_groups_claim, claims.get("_claim_names")
+    claim = settings.oidc_groups_claim
+    distributed = claims.get("_claim_names")
     groups = _lookup(claims, claim)
     if not groups and isinstance(distributed, dict) and claim in distributed:
         raise ApiError(

@@ -41,7 +41,8 @@ class ProviderError(ValueError):
     """Error response of the provider, with its code and description (RFC 6749, 5.2)."""
 
     def __init__(self, status: int, document: dict[str, Any]) -> None:
-        self.status, self.code = status, document.get("error")
+        self.status = status
+        self.code = document.get("error")
         details = [str(text) for text in (self.code, document.get("error_description")) if text]
         super().__init__(": ".join([f"status {status}", *details])[:300])
 
@@ -61,7 +62,8 @@ class ProviderKeys:
     def claims(self, token: str, audience: Sequence[str]) -> dict[str, Any]:
         """Return the claims of a valid token. Raises UnknownKeyError and jwt.PyJWTError."""
         header = jwt.get_unverified_header(token)
-        algorithm, key_id = header.get("alg"), header.get("kid")
+        algorithm = header.get("alg")
+        key_id = header.get("kid")
         if algorithm not in _KEY_TYPES:
             raise jwt.InvalidAlgorithmError(f"the algorithm is {algorithm}, not RS256 or ES256")
         now = monotonic()
@@ -72,9 +74,14 @@ class ProviderKeys:
                 continue
             try:
                 claims: dict[str, Any] = jwt.decode(
-                    token, key.key, algorithms=[algorithm], audience=audience, issuer=self.issuer,
-                    leeway=LEEWAY_SECONDS, options={"require": ["exp", "iss", "aud", "sub"]},
-                )  # fmt: skip
+                    token,
+                    key.key,
+                    algorithms=[algorithm],
+                    audience=audience,
+                    issuer=self.issuer,
+                    leeway=LEEWAY_SECONDS,
+                    options={"require": ["exp", "iss", "aud", "sub"]},
+                )
                 return claims
             except jwt.InvalidSignatureError:
                 if key_id is not None:
@@ -108,14 +115,17 @@ class ProviderKeys:
             return self._began, self._fetch
 
     def _run(self) -> None:
-        keys, error = [], ""
+        keys = []
+        error = ""
         try:
             keys = asyncio.run(fetch_keys(self.issuer))
         except Exception as failure:  # the provider's response can cause any error
             error = f"{type(failure).__name__}: {failure}"[:300]
             _log.warning("provider_keys_unavailable issuer=%s error=%s", self.issuer, error)
         with self._lock:
-            fetch, self._fetch, self._error = self._fetch, None, error
+            fetch = self._fetch
+            self._fetch = None
+            self._error = error
             if keys:
                 self._keys, self._renewed = keys, self._began
         assert fetch is not None

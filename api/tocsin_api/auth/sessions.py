@@ -32,7 +32,8 @@ class BrowserSessions:
     """Middleware that authenticates browsers by their cookie, and refuses changes that other sites request."""
 
     def __init__(self, app: ASGIApp, login: OpenIdLogin | None = None) -> None:
-        self._app, self._login = app, login
+        self._app = app
+        self._login = login
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and (
@@ -53,7 +54,8 @@ class BrowserSessions:
         cookies = Request(scope).cookies
         if token := cookies.get(COOKIE):
             if self._login and (session := await self._login.renewed(token, cookies.get(RENEWAL, ""))):
-                token, send = session.token, _with_cookies(send, self._login.cookies(session))
+                token = session.token
+                send = _with_cookies(send, self._login.cookies(session))
             MutableHeaders(scope=scope)["authorization"] = f"Bearer {token}"
         await self._app(scope, receive, send)
 

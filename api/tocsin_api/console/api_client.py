@@ -45,7 +45,8 @@ class ApiClient:
     """API client with the credentials of a page request."""
 
     def __init__(self, api: ASGIApp, request: Request, *, is_brief: bool = True) -> None:
-        self._api, self._is_brief = api, is_brief
+        self._api = api
+        self._is_brief = is_brief
         self._request = request
         team = request.cookies.get(TEAM, "")
         self.team = team if team.isascii() and team.isprintable() else ""

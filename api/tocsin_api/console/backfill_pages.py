@@ -15,15 +15,18 @@ CHOICES = {"none": "only missing times", "failed": "also failed and cancelled on
 async def form(page: Page) -> Response:
     """Render the form. A submitted range is started only if it still has the number of runs that was confirmed."""
     principal, job = await principal_and_job(page)
-    fields, back = await page.form(), f"jobs/{job['jobId']}"
-    key, action = str(fields.get("key", "")), str(fields.get("action", ""))
+    fields = await page.form()
+    back = f"jobs/{job['jobId']}"
+    key = str(fields.get("key", ""))
+    action = str(fields.get("action", ""))
     if action in ("pause", "resume", "cancel"):
         await page.api.send(
             "POST", f"/backfills/{segment(str(fields.get('backfill', '')))}/{action}", {}, key=key
         )
         return page.redirect(back, "done")
     body = {name: str(fields[name]) for name in ("from", "to", "again") if fields.get(name)}
-    plan, problem = None, None
+    plan = None
+    problem = None
     if page.request.method == "POST":
         try:
             plan = await page.api.send("POST", f"/{back}/backfills", body, dry_run=True)
@@ -33,11 +36,20 @@ async def form(page: Page) -> Response:
         except RefusedError as error:
             if error.status == 401:
                 raise
-            plan, problem = None, error.problem
+            plan = None
+            problem = error.problem
     return await page.show(
-        "backfill.html", principal, 422 if problem else 200, job=job, body=body, plan=plan, problem=problem,
-        has_changed="total" in fields, choices=CHOICES, schedule_text=await in_thread(describe_schedule, job),
-    )  # fmt: skip
+        "backfill.html",
+        principal,
+        422 if problem else 200,
+        job=job,
+        body=body,
+        plan=plan,
+        problem=problem,
+        has_changed="total" in fields,
+        choices=CHOICES,
+        schedule_text=await in_thread(describe_schedule, job),
+    )
 
 
 ROUTES: Routes = (("GET", "/ui/jobs/{job_id}/backfills", form), ("POST", "/ui/jobs/{job_id}/backfills", form))

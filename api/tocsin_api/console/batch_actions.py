@@ -42,7 +42,8 @@ async def matching(api: ApiClient, filters: Parameters, expect: int) -> list[dic
 
 async def repeated_work(api: ApiClient, runs: Sequence[str]) -> tuple[int, Counter[str]]:
     """Return the number of workflows among the runs, and the finished work that a new start of them repeats."""
-    workflows, finished = 0, Counter[str]()
+    workflows = 0
+    finished = Counter[str]()
     for start in range(0, len(runs), MAX_BATCH_ITEMS):
         preview = await api.send(
             "POST", "/runs/retry-preview", {"runs": runs[start : start + MAX_BATCH_ITEMS]}
@@ -60,9 +61,14 @@ async def confirmation(page: Page, fields: FormData, runs: Sequence[str], back: 
     if not workflows:
         return None
     return await page.show(
-        "start_over.html", await page.api.get("/whoami"), workflows=workflows, finished=finished.most_common(),
-        runs=len(runs), fields=fields.multi_items(), back=back,
-    )  # fmt: skip
+        "start_over.html",
+        await page.api.get("/whoami"),
+        workflows=workflows,
+        finished=finished.most_common(),
+        runs=len(runs),
+        fields=fields.multi_items(),
+        back=back,
+    )
 
 
 async def retry(api: ApiClient, runs: Sequence[str]) -> int:

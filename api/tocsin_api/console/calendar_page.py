@@ -34,10 +34,16 @@ async def show(page: Page) -> Response:
     raise_refused(*responses.values())
     days = [first + timedelta(days=n) for n in range(7)]
     return await page.show(
-        "calendar.html", responses["principal"], days=days, hours=_cells(page, responses),
-        calendar=responses["calendar"], failed=responses["failed"], before=first - WEEK, after=first + WEEK,
+        "calendar.html",
+        responses["principal"],
+        days=days,
+        hours=_cells(page, responses),
+        calendar=responses["calendar"],
+        failed=responses["failed"],
+        before=first - WEEK,
+        after=first + WEEK,
         today=page.clock.now.astimezone(page.clock.zone).date(),
-    )  # fmt: skip
+    )
 
 
 def _first(page: Page) -> date:
@@ -104,9 +110,13 @@ async def hour(page: Page) -> Response:
     )
     raise_refused(*responses.values())
     return await page.show(
-        "calendar_hour.html", responses["principal"], due=responses["due"], span=dict(span),
-        start=start.astimezone(page.clock.zone), end=end.astimezone(page.clock.zone),
-    )  # fmt: skip
+        "calendar_hour.html",
+        responses["principal"],
+        due=responses["due"],
+        span=dict(span),
+        start=start.astimezone(page.clock.zone),
+        end=end.astimezone(page.clock.zone),
+    )
 
 
 def _instant(page: Page, name: str) -> datetime | None:

@@ -16,7 +16,8 @@ from tocsin_api.console.page import Page
 HOUR = timedelta(hours=1)
 HEIGHT = 100
 MIN_HEIGHT = 5  # a single failure among thousands of runs must be visible
-MIN_COLUMNS, MAX_COLUMNS = 3, 31
+MIN_COLUMNS = 3
+MAX_COLUMNS = 31
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -57,7 +57,8 @@ async def show(page: Page) -> Response:
 async def change(page: Page) -> Response:
     """Cancel or send the selected tasks."""
     fields = await page.form()
-    action, task_ids = str(fields.get("action", "")), list(dict.fromkeys(map(str, fields.getlist("task"))))
+    action = str(fields.get("action", ""))
+    task_ids = list(dict.fromkeys(map(str, fields.getlist("task"))))
     if action not in _NOTICES or not task_ids:
         return page.redirect(_link(_filters(page)))
     result = await page.api.send("POST", f"/delayed-tasks/{action}", {"taskIds": task_ids})

@@ -103,7 +103,8 @@ def span(seconds: float | None, parts: int = 2) -> str:
         return f"{max(seconds, 0) * 1000:.0f} ms"
     if seconds < 10 and parts > 1:
         return f"{seconds:.1f} s"
-    remainder, units = round(seconds), []
+    remainder = round(seconds)
+    units = []
     for size, unit in _UNITS:
         count, remainder = divmod(remainder, size)
         if count:

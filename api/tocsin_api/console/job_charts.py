@@ -13,7 +13,9 @@ from tocsin_api.console.formats import Clock
 from tocsin_api.routes.job_search import RECENT_RUNS
 
 MIN_DAYS = 30  # the default retention of runs
-_BAR_STEP, _BAR_HEIGHT, _MIN_BAR_HEIGHT = 5, 16, 4
+_BAR_STEP = 5
+_BAR_HEIGHT = 16
+_MIN_BAR_HEIGHT = 4
 _MIN_PERCENT = 3  # height of a run without a duration
 
 
@@ -79,7 +81,8 @@ def days(clock: Clock, summary: Mapping[str, Any] | None) -> list[dict[str, Any]
 
 def _level(counts: Counter[str]) -> str:
     """Return `good` only for a day with a success and no failure."""
-    succeeded, failed = counts[RunStatus.SUCCEEDED], counts[RunStatus.FAILED]
+    succeeded = counts[RunStatus.SUCCEEDED]
+    failed = counts[RunStatus.FAILED]
     if failed:
         return "some" if succeeded > failed else "bad"
     return "good" if succeeded else "other" if counts else "none"

@@ -49,16 +49,19 @@ async def _preview(page: Page, job: dict[str, Any]) -> dict[str, Any]:
 
 async def new(page: Page) -> Response:
     """Render the editor of a new job. The action `preview` validates it, `save` creates it."""
-    principal, fields = await page.api.get("/whoami"), await page.form()
+    principal = await page.api.get("/whoami")
+    fields = await page.form()
     kind = page.request.query_params.get("kind", "")
     kind = kind if kind in EXAMPLE_TASKS else next(iter(EXAMPLE_TASKS))
     schedule = {"cron": "0 6 * * *", "timeZone": page.clock.name}
     text = yaml_strict.dump(
         {"name": "daily-report", "schedule": schedule, "task": {kind: EXAMPLE_TASKS[kind].fields}}
     )
-    preview, problem = None, None
+    preview = None
+    problem = None
     if page.request.method == "POST":
-        text, saves = _text(fields), fields.get("action") == "save"
+        text = _text(fields)
+        saves = fields.get("action") == "save"
         try:
             document = await in_thread(job_documents.parse_mapping, text)
             key = str(fields.get("key", "")) if saves else ""
@@ -69,9 +72,15 @@ async def new(page: Page) -> Response:
         except RefusedError as error:
             problem = _problem(error)
     return await page.show(
-        "new_job.html", principal, 422 if problem else 200, text=text, preview=preview, problem=problem, kind=kind,
+        "new_job.html",
+        principal,
+        422 if problem else 200,
+        text=text,
+        preview=preview,
+        problem=problem,
+        kind=kind,
         kinds=EXAMPLE_TASKS,
-    )  # fmt: skip
+    )
 
 
 def _base(fields: FormData) -> dict[str, Any]:
@@ -89,8 +98,10 @@ def _base(fields: FormData) -> dict[str, Any]:
 async def edit(page: Page) -> Response:
     """Render the editor of a job's definition. The action `preview` validates changes, `save` applies them."""
     principal, job = await principal_and_job(page)
-    fields, current = await page.form(), await in_thread(brief, job)
-    version, path = str(job["version"]), f"/jobs/{job['jobId']}"
+    fields = await page.form()
+    current = await in_thread(brief, job)
+    version = str(job["version"])
+    path = f"/jobs/{job['jobId']}"
     form: dict[str, Any] = {
         "base": current,
         "version": version,
@@ -115,17 +126,27 @@ async def edit(page: Page) -> Response:
         except RefusedError as error:
             problem = _problem(error)
     return await page.show(
-        "edit.html", principal, 422 if problem else 409 if other_lines else 200, job=job, text=form["text"],
-        base=json.dumps(form["base"]), base_version=form["version"], preview=preview, problem=problem,
-        own_lines=own_lines, other_lines=other_lines,
-    )  # fmt: skip
+        "edit.html",
+        principal,
+        422 if problem else 409 if other_lines else 200,
+        job=job,
+        text=form["text"],
+        base=json.dumps(form["base"]),
+        base_version=form["version"],
+        preview=preview,
+        problem=problem,
+        own_lines=own_lines,
+        other_lines=other_lines,
+    )
 
 
 async def run_with_input(page: Page) -> Response:
     """Render the editor of the task, and start a single run with the submitted one."""
     principal, job = await principal_and_job(page)
-    fields, task = await page.form(), (await in_thread(brief, job))["task"]
-    text, problem = await in_thread(yaml_strict.dump, task), None
+    fields = await page.form()
+    task = (await in_thread(brief, job))["task"]
+    text = await in_thread(yaml_strict.dump, task)
+    problem = None
     time = str(fields.get("time", "")).strip()
     if page.request.method == "POST":
         text = _text(fields)

@@ -70,9 +70,17 @@ async def index(page: Page) -> Response:
     )
     jobs, problem = search_result(responses["jobs"])
     return await page.show(
-        "jobs.html", responses["principal"], 422 if problem else 200, jobs=jobs, problem=problem, filters=filters,
-        link=lambda **changed: _link(filters, **changed), tabs=TABS, orders=ORDERS, **ROW_HELPERS,
-    )  # fmt: skip
+        "jobs.html",
+        responses["principal"],
+        422 if problem else 200,
+        jobs=jobs,
+        problem=problem,
+        filters=filters,
+        link=lambda **changed: _link(filters, **changed),
+        tabs=TABS,
+        orders=ORDERS,
+        **ROW_HELPERS,
+    )
 
 
 def search_result(response: Any) -> tuple[Any, dict[str, Any] | None]:
@@ -88,7 +96,8 @@ async def change(page: Page) -> Response:
     """Pause, resume or run the selected jobs. Running them needs a confirmation."""
     fields = await page.form()
     jobs = list(dict.fromkeys(str(job) for job in fields.getlist("job")))
-    action, back = str(fields.get("action", "")), _link(_filters(page))
+    action = str(fields.get("action", ""))
+    back = _link(_filters(page))
     if not jobs or action not in _PAST_TENSE:
         raise RefusedError(
             422, {"title": "No job is selected", "detail": "", "fix": "go back, and select at least one job"}

@@ -51,25 +51,42 @@ async def show(page: Page) -> Response:
     def items(name: str) -> list[dict[str, Any]]:
         return list(details[name]["items"]) if name in details else []
 
-    runs, why = items("runs"), responses.get("why")
+    runs = items("runs")
+    why = responses.get("why")
     changes = sorted((item for name in audit_requests for item in items(name)), key=lambda item: item["at"])
     return await page.show(
-        "job.html", principal, job=job, schedule_text=await in_thread(describe_schedule, job),
+        "job.html",
+        principal,
+        job=job,
+        schedule_text=await in_thread(describe_schedule, job),
         target=(next(iter(job["task"])), describe_target(job["task"])),
-        runs=runs, latest=_latest(runs), has_history="runs" in details, durations=job_charts.durations(runs),
-        days=job_charts.days(page.clock, details.get("days")), summary=details.get("days"),
-        why=details.get("why"), why_problem=why.problem if isinstance(why, RefusedError) else None,
-        requested_time=requested_time, backfills=items("backfills"), dependencies=details.get("dependencies"),
+        runs=runs,
+        latest=_latest(runs),
+        has_history="runs" in details,
+        durations=job_charts.durations(runs),
+        days=job_charts.days(page.clock, details.get("days")),
+        summary=details.get("days"),
+        why=details.get("why"),
+        why_problem=why.problem if isinstance(why, RefusedError) else None,
+        requested_time=requested_time,
+        backfills=items("backfills"),
+        dependencies=details.get("dependencies"),
         gaps=[gap for gap in items("past") if gap["outcome"] == "gap" and gap["reason"] not in PLANNED_GAPS],
         coming=[time for time in items("coming") if time["outcome"] != "run"],
-        changes=changes[::-1][:CHANGES], operations=_OPERATIONS, text=await in_thread(as_yaml, job), term=term,
-        levels=details.get("levels"), breaches=items("breaches"),
-    )  # fmt: skip
+        changes=changes[::-1][:CHANGES],
+        operations=_OPERATIONS,
+        text=await in_thread(as_yaml, job),
+        term=term,
+        levels=details.get("levels"),
+        breaches=items("breaches"),
+    )
 
 
 def _requests(page: Page, job: dict[str, Any], requested_time: str) -> dict[str, GetRequest]:
     """Return the requests for the sections of a job's page."""
-    path, of_job, now = f"/jobs/{job['jobId']}", ("job", job["jobId"]), page.clock.now
+    path = f"/jobs/{job['jobId']}"
+    of_job = ("job", job["jobId"])
+    now = page.clock.now
 
     def between(first_day: int, last_day: int) -> list[tuple[str, Any]]:
         start, end = (now + timedelta(days=days) for days in (first_day, last_day))
@@ -120,8 +137,10 @@ def _latest(runs: list[dict[str, Any]]) -> dict[str, Any]:
 
 async def act(page: Page) -> Response:
     """Run, pause, resume or delete a job."""
-    fields, path = await page.form(), job_path(page)
-    action, key = fields.get("action"), str(fields.get("key", ""))
+    fields = await page.form()
+    path = job_path(page)
+    action = fields.get("action")
+    key = str(fields.get("key", ""))
     if action == "run":
         run = await page.api.send("POST", f"{path}/runs", key=key)
         return page.redirect(f"runs/{run['runId']}", "started")

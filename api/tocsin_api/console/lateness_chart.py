@@ -14,7 +14,8 @@ from tocsin_api.console.page import NOTICE, Page
 HEIGHT = 48
 MIN_HEIGHT = 3  # a single late run must be visible next to thousands
 # Lowest values at the top of the scales, so that one slightly late run does not look like an outage.
-MIN_LATENESS_SCALE, MIN_WAITING_SCALE = 60, 10
+MIN_LATENESS_SCALE = 60
+MIN_WAITING_SCALE = 10
 # Minutes that the chart can show, each with the minutes between two labels. The API returns the longest span.
 SPANS = {15: 2, 60: 10, 180: 30}
 _TICK_MARGIN = 0.06  # part of the axis at its start in which a label has no room; twice as much at its end

@@ -53,7 +53,8 @@ async def form(
 async def login(page: Page) -> Response:
     """Store the submitted token in a cookie, and redirect to the requested page."""
     fields = await page.form()
-    token, next_page = str(fields.get("token", "")).strip(), safe_page(str(fields.get("next", "")))
+    token = str(fields.get("token", "")).strip()
+    next_page = safe_page(str(fields.get("next", "")))
     try:
         await page.api.send("POST", "/session", {"token": token})
     except RefusedError as error:

@@ -23,7 +23,8 @@ _DETAILED_FINDINGS = ("dead_runs", "runs_waiting", "workflows_stuck")  # other s
 async def show(page: Page) -> Response:
     """Render the front page."""
     owner = ("owner", page.request.query_params.get("owner"))
-    partial, rows = ("partial", "true"), ("limit", ROWS)
+    partial = ("partial", "true")
+    rows = ("limit", ROWS)
     responses = await page.api.gather(
         principal=GetRequest("/whoami"),
         failed=page.summary(("unresolved", "true"), ("by", "cause"), owner),
@@ -49,12 +50,19 @@ async def show(page: Page) -> Response:
     hours = bodies.pop("hours").get("items", [])
     is_new_team = not bodies["calendar"].get("next") and not await _has_jobs(page)
     return await page.show(
-        "now.html", principal, **bodies, refused=list(refused.values()), owner=owner[1] or "", max_jobs=JOBS,
-        max_causes=CAUSES, chart=charts.run_columns(page.clock, hours, {"owner": owner[1] or ""}),
-        findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]), is_new_team=is_new_team,
+        "now.html",
+        principal,
+        **bodies,
+        refused=list(refused.values()),
+        owner=owner[1] or "",
+        max_jobs=JOBS,
+        max_causes=CAUSES,
+        chart=charts.run_columns(page.clock, hours, {"owner": owner[1] or ""}),
+        findings=[] if isinstance(findings, RefusedError) else _new(findings["items"]),
+        is_new_team=is_new_team,
         lateness_chart=lateness_chart.build(page, bodies["lateness"].get("items", [])),
         stuck_link=WorkflowList(page, {"tab": "stuck"}).link,
-    )  # fmt: skip
+    )
 
 
 async def _has_jobs(page: Page) -> bool:

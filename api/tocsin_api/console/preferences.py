@@ -19,12 +19,15 @@ async def change(page: Page) -> Response:
     """Store the submitted time zone or team; an empty value restores the default."""
     fields = await page.form()
     if "team" in fields:
-        name, value, back = TEAM, str(fields["team"]).strip(), ""
+        name = TEAM
+        value = str(fields["team"]).strip()
+        back = ""
         page.api.team = ""
         if value and value == (await page.api.get("/whoami"))["namespace"]:
             value = ""  # a visit is read-only
     else:
-        name, value = CHOSEN_ZONE, _zone(str(fields.get("zone", "")).strip())
+        name = CHOSEN_ZONE
+        value = _zone(str(fields.get("zone", "")).strip())
         back = safe_page(str(fields.get("next", "")))
     response = page.redirect(back)
     # Without a path, the cookie belongs to the folder of this form: the console, under any prefix.

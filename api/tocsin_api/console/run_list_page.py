@@ -105,7 +105,8 @@ class RunList:
 
     def chips(self) -> list[tuple[str, Any]]:
         """Return the filters that have no field of their own, with their texts."""
-        clock, filters = self.page.clock, self.filters
+        clock = self.page.clock
+        filters = self.filters
         chips: list[tuple[str, Any]] = [
             (name, f"{name}: {filters[name]}")
             for name in ("name", "owner", "label", "reason", "target", "tier")
@@ -138,13 +139,25 @@ async def index(page: Page) -> Response:
     lateness = bodies.get("lateness", {})
     job_filters = {name: runs.filters.get(name, "") for name in _JOB_FILTERS}
     return await page.show(
-        "runs.html", bodies["principal"], runs=bodies["runs"], causes=bodies.get("causes"), view=runs, tabs=TABS,
-        spans=SPANS, paged=cursor is not None, total=_total(runs, bodies.get("causes")), max_chips=MAX_CHIPS,
-        counts=_counts(bodies, hours), chart=charts.run_columns(page.clock, hours, job_filters),
-        is_timeless=runs.tab in _TIMELESS_TABS, stale=[bodies[run] for run in stale if run in bodies],
-        task_kinds=JOB_KINDS, wait_titles=_WAIT_TITLES, lateness=lateness,
+        "runs.html",
+        bodies["principal"],
+        runs=bodies["runs"],
+        causes=bodies.get("causes"),
+        view=runs,
+        tabs=TABS,
+        spans=SPANS,
+        paged=cursor is not None,
+        total=_total(runs, bodies.get("causes")),
+        max_chips=MAX_CHIPS,
+        counts=_counts(bodies, hours),
+        chart=charts.run_columns(page.clock, hours, job_filters),
+        is_timeless=runs.tab in _TIMELESS_TABS,
+        stale=[bodies[run] for run in stale if run in bodies],
+        task_kinds=JOB_KINDS,
+        wait_titles=_WAIT_TITLES,
+        lateness=lateness,
         lateness_chart=lateness_chart.build(page, lateness.get("items", [])),
-    )  # fmt: skip
+    )
 
 
 def _requests(page: Page, runs: RunList, cursor: str | None) -> dict[str, GetRequest]:
@@ -202,8 +215,10 @@ def _total(runs: RunList, causes: dict[str, Any] | None) -> int | None:
 
 async def change(page: Page) -> Response:
     """Retry, dismiss or cancel the selected runs after a confirmation, or all unresolved failures of the list."""
-    fields, runs = await page.form(), RunList(page)
-    action, back = str(fields.get("action", "retry")), runs.link()
+    fields = await page.form()
+    runs = RunList(page)
+    action = str(fields.get("action", "retry"))
+    back = runs.link()
     selected = [str(run) for run in fields.getlist("run")]
     if fields.get("all"):
         action, _, expected = str(fields["all"]).partition(" ")
@@ -229,7 +244,8 @@ async def _confirmation(page: Page, action: str, selected: list[str], back: str)
     responses = await page.api.gather(principal=GetRequest("/whoami"), **requests)
     principal = responses.pop("principal")
     runs = [responses[run] for run in requests if not isinstance(responses[run], RefusedError)]
-    affected, left_out = [], Counter[str]()
+    affected = []
+    left_out = Counter[str]()
     for run in runs:
         if run["status"] not in FINAL if action == "cancel" else run["unresolved"]:
             affected.append(run)

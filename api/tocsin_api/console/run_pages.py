@@ -38,12 +38,19 @@ async def show(page: Page) -> Response:
     successes = more.get("successes", {}).get("items")
     task = run["task"] or more.get("job", {}).get("task")
     return await page.show(
-        "run.html", responses["principal"], run=run, why=more.get("why"), has_job="job" in more,
-        lines=await _lines(page, path, more.get("lines")), last_success=successes[0] if successes else None,
-        final=run["status"] in FINAL, failed=run["status"] == RunStatus.FAILED, bars=_bars(page, run),
+        "run.html",
+        responses["principal"],
+        run=run,
+        why=more.get("why"),
+        has_job="job" in more,
+        lines=await _lines(page, path, more.get("lines")),
+        last_success=successes[0] if successes else None,
+        final=run["status"] in FINAL,
+        failed=run["status"] == RunStatus.FAILED,
+        bars=_bars(page, run),
         cancellable=run["status"] not in FINAL and not run["cancelRequested"],
         target=task and describe_target(task),
-    )  # fmt: skip
+    )
 
 
 async def download_log(page: Page) -> Response:
@@ -136,7 +143,8 @@ async def _task(page: Page) -> tuple[dict[str, Any], dict[str, Any]]:
 
 async def _retry_with_changes(page: Page, fields: FormData) -> Response:
     """Repeat the run with the submitted task, and dismiss its failure."""
-    text, run_id = str(fields["text"]).replace("\r\n", "\n"), page.request.path_params["run_id"]
+    text = str(fields["text"]).replace("\r\n", "\n")
+    run_id = page.request.path_params["run_id"]
     try:
         _, task = await _task(page)
         body = {

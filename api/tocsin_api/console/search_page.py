@@ -39,9 +39,16 @@ async def show(page: Page) -> Response:
     if isinstance(workflow, dict) and not is_job:
         return page.redirect(f"runs/{workflow['runId']}")
     return await page.show(
-        "search.html", responses["principal"], 422 if problem else 200, query_text=text, jobs=jobs, problem=problem,
-        workflows=workflows, of_list={parameter: _label_of(text) if parameter == "label" else text}, **ROW_HELPERS,
-    )  # fmt: skip
+        "search.html",
+        responses["principal"],
+        422 if problem else 200,
+        query_text=text,
+        jobs=jobs,
+        problem=problem,
+        workflows=workflows,
+        of_list={parameter: _label_of(text) if parameter == "label" else text},
+        **ROW_HELPERS,
+    )
 
 
 def _label_of(text: str) -> str | None:

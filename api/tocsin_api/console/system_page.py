@@ -44,7 +44,8 @@ async def show(page: Page, token: dict[str, Any] | None = None) -> Response:
 async def change(page: Page) -> Response:
     """Change the state of a worker, the current release, the maintenance mode, or the tokens of the team."""
     fields = await page.form()
-    action, name = str(fields.get("action", "")), str(fields.get("id", ""))
+    action = str(fields.get("action", ""))
+    name = str(fields.get("id", ""))
     if action in _DUTIES:
         await page.api.send("PUT", f"/workers/{segment(name)}/duty", {"duty": action})
     elif action in ("halt", "go-on"):

@@ -53,9 +53,14 @@ async def history(page: Page) -> Response:
         events = [event for event in reversed(ascending) if event["number"] < before]
         has_more = bool(events) and 1 < events[-1]["number"] <= after + 1  # earlier chapters may be removed
     return await page.show(
-        "workflow_history.html", principal, workflow=workflow, events=events, is_ascending=is_ascending,
-        has_more=has_more, values=workflow_values,
-    )  # fmt: skip
+        "workflow_history.html",
+        principal,
+        workflow=workflow,
+        events=events,
+        is_ascending=is_ascending,
+        has_more=has_more,
+        values=workflow_values,
+    )
 
 
 async def download(page: Page) -> Response:
@@ -79,9 +84,13 @@ async def step(page: Page) -> Response:
     if event is None:
         raise RefusedError(404, {"title": "Not found", "detail": "The history has no such event.", "fix": ""})
     return await page.show(
-        "workflow_step.html", principal, workflow=workflow, event=event, end=end,
+        "workflow_step.html",
+        principal,
+        workflow=workflow,
+        event=event,
+        end=end,
         values=workflow_values,
-    )  # fmt: skip
+    )
 
 
 ROUTES: Routes = (

@@ -114,10 +114,17 @@ async def index(page: Page) -> Response:
     responses = await page.api.gather(principal=GetRequest("/whoami"), **requests)
     raise_refused(responses["principal"], *responses.values())
     return await page.show(
-        "workflows.html", responses["principal"], workflows=responses["workflows"], view=view, tabs=TABS,
-        counts=responses.get("counts", {}), causes=responses.get("causes"), paged=cursor is not None,
-        actions=ACTIONS, cause_title=cause_title,
-    )  # fmt: skip
+        "workflows.html",
+        responses["principal"],
+        workflows=responses["workflows"],
+        view=view,
+        tabs=TABS,
+        counts=responses.get("counts", {}),
+        causes=responses.get("causes"),
+        paged=cursor is not None,
+        actions=ACTIONS,
+        cause_title=cause_title,
+    )
 
 
 def _action(fields: Mapping[str, Any]) -> str:
@@ -128,38 +135,54 @@ def _action(fields: Mapping[str, Any]) -> str:
 
 async def confirm_change(page: Page) -> Response:
     """Render the live workflows that match the filters, with a form that changes exactly these."""
-    view, action = WorkflowList(page), _action(page.request.query_params)
+    view = WorkflowList(page)
+    action = _action(page.request.query_params)
     filters = (dict(view.of_tab) | selection_for(action)).items()
     matches: list[dict[str, Any]] = []
     cursor = None
     for _ in range(MAX_CHANGED_WORKFLOWS // MAX_BATCH_ITEMS):
         body = await page.api.get("/workflows", [*filters, ("limit", MAX_BATCH_ITEMS), ("cursor", cursor)])
-        matches, cursor = matches + body["items"], body["nextCursor"]
+        matches = matches + body["items"]
+        cursor = body["nextCursor"]
         if cursor is None:
             break
     return await page.show(
-        "confirm_workflows.html", await page.api.get("/whoami"), view=view, action=action, actions=ACTIONS,
-        workflows=matches, has_more=cursor is not None, max_rows=ROWS,
-    )  # fmt: skip
+        "confirm_workflows.html",
+        await page.api.get("/whoami"),
+        view=view,
+        action=action,
+        actions=ACTIONS,
+        workflows=matches,
+        has_more=cursor is not None,
+        max_rows=ROWS,
+    )
 
 
 async def change(page: Page) -> Response:
     """Apply an action to the confirmed workflows, and show those that it could not change."""
-    fields, view = await page.form(), WorkflowList(page)
+    fields = await page.form()
+    view = WorkflowList(page)
     # Oldest first: a parent would otherwise continue with the end of its child.
-    action, runs = _action(fields), str(fields.get("runs", "")).split()[:MAX_CHANGED_WORKFLOWS][::-1]
-    count, refused = 0, list[Any]()
+    action = _action(fields)
+    runs = str(fields.get("runs", "")).split()[:MAX_CHANGED_WORKFLOWS][::-1]
+    count = 0
+    refused = list[Any]()
     for start in range(0, len(runs), MAX_BATCH_ITEMS):
         batch = runs[start : start + MAX_BATCH_ITEMS]
         body = {"action": action, "workflows": batch, "reason": fields.get("reason") or None}
         result = await page.api.send("POST", "/workflow-actions", body, key=str(fields.get("key", "")))
-        count, refused = count + result["done"], refused + result["refused"]
+        count = count + result["done"]
+        refused = refused + result["refused"]
     if not refused:
         return page.redirect(view.link(), f"workflows-{action}", count)
     return await page.show(
-        "unchanged_workflows.html", await page.api.get("/whoami"), view=view, count=count, refused=refused,
+        "unchanged_workflows.html",
+        await page.api.get("/whoami"),
+        view=view,
+        count=count,
+        refused=refused,
         max_rows=ROWS,
-    )  # fmt: skip
+    )
 
 
 async def find(page: Page) -> Response:
@@ -188,9 +211,13 @@ async def _form(page: Page, form: Mapping[str, str], problem: dict[str, Any] | N
     responses = await page.api.gather(principal=GetRequest("/whoami"), recent=GetRequest("/workflows"))
     recent = responses["recent"]["items"] if isinstance(responses["recent"], dict) else []
     return await page.show(
-        "workflow_start.html", responses["principal"], 422 if problem else 200, form=form, problem=problem,
+        "workflow_start.html",
+        responses["principal"],
+        422 if problem else 200,
+        form=form,
+        problem=problem,
         functions=sorted({item["workflow"] for item in recent}),
-    )  # fmt: skip
+    )
 
 
 async def start(page: Page) -> Response:

@@ -35,7 +35,8 @@ def _path(page: Page) -> str:
 
 async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) -> Response:
     """Render the page of a workflow's run. `sent`: a submitted `form`, with its `problem` or `answer`."""
-    path, filters = f"/workflows/{run['runId']}", workflow_timeline.filters_of(page)
+    path = f"/workflows/{run['runId']}"
+    filters = workflow_timeline.filters_of(page)
     responses = await page.api.gather(
         principal=GetRequest("/whoami"),
         workflow=GetRequest(f"{path}/description"),
@@ -44,11 +45,9 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         children=GetRequest("/workflows", [("parent", run["runId"]), ("limit", CHILDREN)]),
     )
     raise_refused(*responses.values())
-    workflow, is_final, is_failed = (
-        responses["workflow"],
-        run["status"] in FINAL,
-        run["status"] == RunStatus.FAILED,
-    )
+    workflow = responses["workflow"]
+    is_final = run["status"] in FINAL
+    is_failed = run["status"] == RunStatus.FAILED
     details = {}
     is_woken = run["status"] == RunStatus.QUEUED and run["reason"] == "sleeping"
     if (is_woken and workflow["problem"]) or (
@@ -65,12 +64,21 @@ async def show(page: Page, run: dict[str, Any], status: int = 200, **sent: Any) 
         details["repair"] = GetRequest(f"{path}/reset")
     more = {name: body for name, body in (await page.api.gather(**details)).items() if isinstance(body, dict)}
     return await page.show(
-        "workflow.html", responses["principal"], status, run=run, workflow=workflow, final=is_final, failed=is_failed,
+        "workflow.html",
+        responses["principal"],
+        status,
+        run=run,
+        workflow=workflow,
+        final=is_final,
+        failed=is_failed,
         timeline=workflow_timeline.layout(responses["line"], workflow["messages"], filters),
-        stream=responses["stream"]["items"], children=responses["children"],
-        why=more.get("why"), repair=more.get("repair"), values=workflow_values,
+        stream=responses["stream"]["items"],
+        children=responses["children"],
+        why=more.get("why"),
+        repair=more.get("repair"),
+        values=workflow_values,
         **{"form": {}, "problem": None, "answer": None} | sent,
-    )  # fmt: skip
+    )
 
 
 async def confirm_reset(page: Page) -> Response:
@@ -89,14 +97,18 @@ async def confirm_reset(page: Page) -> Response:
     children = {item["runId"] for item in unfinished if item["kind"] == "child"}
     finished += (await batch_actions.repeated_work(page.api, sorted(children)))[1]
     return await page.show(
-        "workflow_reset.html", await page.api.get("/whoami"), span=span, finished=finished.most_common(),
+        "workflow_reset.html",
+        await page.api.get("/whoami"),
+        span=span,
+        finished=finished.most_common(),
         run_id=page.request.path_params["run_id"],
-    )  # fmt: skip
+    )
 
 
 async def _spans(page: Page, *filters: tuple[str, Any]) -> tuple[list[Any], list[Any]]:
     """Return the spans on all pages of the timeline, and its groups."""
-    spans, after = [], 0
+    spans = []
+    after = 0
     while after is not None:
         line = await page.api.get(f"{_path(page)}/timeline", [*filters, ("after", after)])
         spans += line["items"]
@@ -108,7 +120,9 @@ async def act(page: Page) -> Response:
     """Send a message to a workflow, retry its activities, or pause, resume, cancel, terminate or reset it."""
     fields = await page.form()
     form = {name: str(value) for name, value in fields.items()}
-    action, key, path = form.get("action", ""), form.get("key", ""), _path(page)
+    action = form.get("action", "")
+    key = form.get("key", "")
+    path = _path(page)
     if action == "reset":
         return await _reset(page, form, [str(name) for name in fields.getlist("repeat")])
     if action in _NOTICES:
@@ -132,7 +146,9 @@ async def act(page: Page) -> Response:
 
 async def _reset(page: Page, form: Mapping[str, str], functions: list[str]) -> Response:
     """Reset a workflow. If the last repair has stopped, or this one would repeat no failed call, ask first."""
-    event, key, path = form.get("event", ""), form.get("key", ""), _path(page)
+    event = form.get("event", "")
+    key = form.get("key", "")
+    path = _path(page)
     if not event and "failed" not in form and (question := await _repair_question(page)):
         return question
     body = {"reason": "reset in the console", **({"event": int(event[:10])} if event.isdecimal() else {})}
@@ -151,7 +167,8 @@ async def _reset(page: Page, form: Mapping[str, str], functions: list[str]) -> R
 
 async def _repair_question(page: Page) -> Response | None:
     """Render the choices that a repair needs, if any."""
-    path, run_id = f"{_path(page)}/reset", page.request.path_params["run_id"]
+    path = f"{_path(page)}/reset"
+    run_id = page.request.path_params["run_id"]
     plan = await page.api.get(path)
     if plan["withheldCalls"]:
         error = (await page.api.get(_path(page)))["error"]
@@ -168,7 +185,8 @@ async def _repair_question(page: Page) -> Response | None:
 
 async def _send(page: Page, kind: str, form: Mapping[str, str]) -> Any:
     """Send a message and return its answer; None for a signal that its handler has received. Raises RefusedError."""
-    path, name = _path(page), form.get("name", "").strip()
+    path = _path(page)
+    name = form.get("name", "").strip()
     message = {"name": name, "args": await in_thread(workflow_values.parse_arguments, form.get("args", ""))}
     if kind == "signal" and form.get("confirmed") != name:
         _check_signal(await page.api.get(f"{path}/description"), name)

@@ -39,7 +39,8 @@ def layout(
         return {"rows": [], "filters": filters}
     rows.sort(key=lambda row: (formats.parse(row["startedAt"]), row["event"], "count" not in row))
     # A filtered timeline is zoomed to its rows.
-    starts, ends = [row["startedAt"] for row in rows], [row["endedAt"] or line["last"] for row in rows]
+    starts = [row["startedAt"] for row in rows]
+    ends = [row["endedAt"] or line["last"] for row in rows]
     begin = min(map(formats.parse, starts if filters else [line["first"], *starts]))
     end = max(map(formats.parse, ends if filters else [line["last"], *ends]))
     seconds = max((end - begin).total_seconds(), 0.001)

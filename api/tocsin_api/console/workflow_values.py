@@ -14,7 +14,8 @@ from tocsin.workflows.values.exact_json import OMITTED
 from tocsin_api.console.api_client import RefusedError
 
 MAX_CHARS = 10_000
-MAX_PASSAGES, MAX_PASSAGE_CHARS = 30, 4000
+MAX_PASSAGES = 30
+MAX_PASSAGE_CHARS = 4000
 ENCRYPTED = "(encrypted)"
 LARGE = "(too large for this page)"
 

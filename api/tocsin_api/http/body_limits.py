@@ -13,7 +13,8 @@ from starlette.requests import Request
 from tocsin.errors import ShardUnavailableError
 from tocsin_api.http.responses import ApiError
 
-LARGE_REQUESTS, WAITING_LARGE_REQUESTS = 2, 64
+LARGE_REQUESTS = 2
+WAITING_LARGE_REQUESTS = 64
 
 
 async def read_body(
@@ -24,8 +25,11 @@ async def read_body(
     Raises ApiError `payload_too_large`, with or without a Content-Length header, and the errors of `admit`.
     """
     header = request.headers.get("content-length", "")
-    declared, size, chunks = int(header) if header.isdecimal() else 0, 0, list[bytes]()
-    stream, is_admitted = request.stream(), False
+    declared = int(header) if header.isdecimal() else 0
+    size = 0
+    chunks = list[bytes]()
+    stream = request.stream()
+    is_admitted = False
     while max(declared, size) <= limit:
         if max(declared, size) > usual_limit and not is_admitted:
             try:

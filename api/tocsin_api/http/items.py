@@ -84,10 +84,16 @@ async def handle_items(
             body = await runtime.compute(lambda: parse(model, item))
             response = await handler(
                 replace(
-                    call, runtime=runtime, operation=single.name, url_path=single.path, query=query, body=body,
-                    raw_body=item, key=key,
+                    call,
+                    runtime=runtime,
+                    operation=single.name,
+                    url_path=single.path,
+                    query=query,
+                    body=body,
+                    raw_body=item,
+                    key=key,
                 )
-            )  # fmt: skip
+            )
         except Exception as error:
             response = logged_problem(error, call.request_id)
         replayed = b"true" if REPLAYED in response.headers else b"false"

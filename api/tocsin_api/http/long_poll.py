@@ -35,7 +35,8 @@ class Waiters:
     """Waiting requests of one API process."""
 
     def __init__(self, shards: ShardMap, batches: Mapping[Shard, ShardBatches]) -> None:
-        self._shards, self._batches = shards, batches
+        self._shards = shards
+        self._batches = batches
         self._by_shard: dict[Shard, _ShardWaiters] = {}
         self.closed = False  # requests no longer wait
 
@@ -80,7 +81,8 @@ class _ShardWaiters:
         self._polling: asyncio.Task[None] | None = None
 
     async def wait(self, awaited: AwaitedEvent, seconds: float) -> bool:
-        word, loop = str(awaited), asyncio.get_running_loop()
+        word = str(awaited)
+        loop = asyncio.get_running_loop()
         if word in self._recent:  # it happened after the caller had read the state
             del self._recent[word]
             return True

@@ -40,7 +40,8 @@ class Pager:
 
     def __init__(self, call: Call, list_name: str) -> None:
         query: Any = call.query
-        self._call, self._cursor = call, query.cursor
+        self._call = call
+        self._cursor = query.cursor
         self._filters = query.model_dump(mode="json", exclude={"limit", "cursor", "partial"}) | {
             "list": list_name
         }
@@ -70,7 +71,9 @@ class Pager:
         **fields: Any,
     ) -> ApiResponse:
         """Return the page with the link to the next one. `key` returns the position of a row."""
-        call, cursor, headers = self._call, None, {}
+        call = self._call
+        cursor = None
+        headers = {}
         if len(rows) > self.limit:
             cursor = cursors.encode(_key_text(key(rows[self.limit - 1])), self._filters)
             query = urlencode([*(pair for pair in call.url_query if pair[0] != "cursor"), ("cursor", cursor)])

@@ -194,7 +194,9 @@ class Call:
         start_key: str | None = None,
     ) -> ApiResponse | None:
         """Create a job in a shared commit, as `idempotent` does with a `bound` key; None if it was not created."""
-        key, shards, partition = self.key, self.settings.shards, partition_of_name(self.namespace, doc.name)
+        key = self.key
+        shards = self.settings.shards
+        partition = partition_of_name(self.namespace, doc.name)
         in_one_shard = key is None or shards.shard_of(key.partition) == shards.shard_of(partition)
         if key is not None and not in_one_shard:
             try:
@@ -203,9 +205,15 @@ class Call:
             except ShardUnavailableError:
                 return None  # `idempotent` continues without a binding
         creation = writes.Creation(
-            key=key, binds_key=in_one_shard, change=self.audit_entry(), doc=doc, starts=starts,
-            delay=delay, start_key=start_key, respond=lambda job: stored_form(respond(job)),
-        )  # fmt: skip
+            key=key,
+            binds_key=in_one_shard,
+            change=self.audit_entry(),
+            doc=doc,
+            starts=starts,
+            delay=delay,
+            start_key=start_key,
+            respond=lambda job: stored_form(respond(job)),
+        )
         return await self.commit(partition, creation)
 
     async def _bind_shared(self, key: Key) -> bool:

@@ -182,9 +182,14 @@ def _problem_response(
 ) -> ApiResponse:
     kind = TYPES[code]
     body = serialize(
-        ProblemOut, kind, type=f"/problems/{code}", detail=detail, instance=f"/requests/{request_id}",
-        fix=fix or kind.fix, **fields,
-    )  # fmt: skip
+        ProblemOut,
+        kind,
+        type=f"/problems/{code}",
+        detail=detail,
+        instance=f"/requests/{request_id}",
+        fix=fix or kind.fix,
+        **fields,
+    )
     headers = dict(headers or {})
     if kind.retry_after is not None:
         headers["retry-after"] = str(kind.retry_after)

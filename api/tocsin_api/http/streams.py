@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from tocsin_api.http.request import Call
 from tocsin_api.http.responses import ApiResponse, Json, encode
 
-EVENTS, NDJSON = "text/event-stream", "application/x-ndjson"
+EVENTS = "text/event-stream"
+NDJSON = "application/x-ndjson"
 
 
 Event = tuple[str, str | None, Json]  # kind, ID and data

@@ -169,9 +169,13 @@ def list_tokens(call: Call) -> ApiResponse:
     """GET /tokens"""
     rows = call.first_shard(lambda conn: tokens.listing(conn, call.namespace))
     return paginate(
-        call, TokenPage, rows, partial(_token_out, call),
-        lambda token: f"{to_micros(token.created_at):017}{token.token_id}", descending=True,
-    )  # fmt: skip
+        call,
+        TokenPage,
+        rows,
+        partial(_token_out, call),
+        lambda token: f"{to_micros(token.created_at):017}{token.token_id}",
+        descending=True,
+    )
 
 
 def revoke_token(call: Call) -> ApiResponse:
@@ -198,9 +202,13 @@ def audit_events(call: Call) -> ApiResponse:
     query = call.query_as(AuditQuery)
     pager = Pager(call, "audit")
     audit_filter = audit.AuditFilter(
-        namespace=call.namespace, actor=query.actor, operation=query.operation, target=query.target,
-        start=query.from_, end=query.to,
-    )  # fmt: skip
+        namespace=call.namespace,
+        actor=query.actor,
+        operation=query.operation,
+        target=query.target,
+        start=query.from_,
+        end=query.to,
+    )
     rows = audit.page(call.settings.shards, audit_filter, pager.position(UUID), pager.size)
     return pager.respond(AuditPage, rows, partial(serialize, AuditOut), lambda row: row.event_id)
 
@@ -231,31 +239,88 @@ def delete_session(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "whoAmI", "GET", "/whoami", whoami, "Get the current principal", tag="access", response=PrincipalOut,
+        "whoAmI",
+        "GET",
+        "/whoami",
+        whoami,
+        "Get the current principal",
+        tag="access",
+        response=PrincipalOut,
     ),
     Operation(
-        "createSession", "POST", "/session", create_session, "Log a browser in: store a token in a cookie",
-        tag="access", request=SessionBody, response=PrincipalOut, problems=("unauthenticated",),
-        headers=("Set-Cookie",), needs=Scope.PUBLIC, secret=True,
+        "createSession",
+        "POST",
+        "/session",
+        create_session,
+        "Log a browser in: store a token in a cookie",
+        tag="access",
+        request=SessionBody,
+        response=PrincipalOut,
+        problems=("unauthenticated",),
+        headers=("Set-Cookie",),
+        needs=Scope.PUBLIC,
+        secret=True,
     ),
     Operation(
-        "deleteSession", "DELETE", "/session", delete_session, "Log a browser out", tag="access", status=204,
-        headers=("Set-Cookie",), needs=Scope.PUBLIC,
+        "deleteSession",
+        "DELETE",
+        "/session",
+        delete_session,
+        "Log a browser out",
+        tag="access",
+        status=204,
+        headers=("Set-Cookie",),
+        needs=Scope.PUBLIC,
     ),
     Operation(
-        "createToken", "POST", "/tokens", create_token, "Create a token; its text is returned only once",
-        tag="access", status=201, request=TokenBody, response=TokenOut, needs=Scope.ADMIN, for_teams=True,
+        "createToken",
+        "POST",
+        "/tokens",
+        create_token,
+        "Create a token; its text is returned only once",
+        tag="access",
+        status=201,
+        request=TokenBody,
+        response=TokenOut,
+        needs=Scope.ADMIN,
+        for_teams=True,
     ),
     Operation(
-        "listTokens", "GET", "/tokens", list_tokens, "List the team's tokens", tag="access", query=PageQuery,
-        response=TokenPage, problems=("bad_cursor",), headers=("Link",), needs=Scope.ADMIN,
+        "listTokens",
+        "GET",
+        "/tokens",
+        list_tokens,
+        "List the team's tokens",
+        tag="access",
+        query=PageQuery,
+        response=TokenPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
+        needs=Scope.ADMIN,
     ),
     Operation(
-        "revokeToken", "DELETE", "/tokens/{token_id}", revoke_token, "Revoke a token", tag="access", status=204,
-        problems=("not_found",), needs=Scope.ADMIN, for_teams=True,
+        "revokeToken",
+        "DELETE",
+        "/tokens/{token_id}",
+        revoke_token,
+        "Revoke a token",
+        tag="access",
+        status=204,
+        problems=("not_found",),
+        needs=Scope.ADMIN,
+        for_teams=True,
     ),
     Operation(
-        "listChanges", "GET", "/audit-events", audit_events, "List the audit log, newest first", tag="access",
-        query=AuditQuery, response=AuditPage, problems=("bad_cursor",), headers=("Link",), needs=Scope.ADMIN,
+        "listChanges",
+        "GET",
+        "/audit-events",
+        audit_events,
+        "List the audit log, newest first",
+        tag="access",
+        query=AuditQuery,
+        response=AuditPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
+        needs=Scope.ADMIN,
     ),
-)  # fmt: skip
+)

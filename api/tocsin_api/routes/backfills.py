@@ -142,7 +142,8 @@ class _Plan:
 
 def start(call: Call) -> ApiResponse:
     """POST /jobs/{jobId}/backfills"""
-    ref, body = call.job, call.body
+    ref = call.job
+    body = call.body
     plan = call.transaction(ref.partition, lambda conn: _plan(conn, call, body))
     planned = _plan_view(plan, _missing_upstream(call, plan))
     if call.query_as(WriteQuery).dry_run:
@@ -188,9 +189,13 @@ def _plan(conn: Connection, call: Call, body: BackfillBody) -> _Plan:
         start=begin, end=last, again=body.again, most=body.max, total=len(selection.to_run)
     )
     return _Plan(
-        job=job, schedule=schedule, request=request, selection=selection, statuses=statuses,
+        job=job,
+        schedule=schedule,
+        request=request,
+        selection=selection,
+        statuses=statuses,
         typical=typical_duration(conn, job.job_id),
-    )  # fmt: skip
+    )
 
 
 def _statuses(
@@ -208,7 +213,8 @@ def _statuses(
 
 def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
     """Return what the upstream jobs lack for each time that the response lists."""
-    after, times = parse_job(plan.job.document).after, plan.selection.to_run[:MAX_LISTED_TIMES]
+    after = parse_job(plan.job.document).after
+    times = plan.selection.to_run[:MAX_LISTED_TIMES]
     missing: dict[datetime, list[str]] = {at: [] for at in times}
     if after is None or not times:
         return missing
@@ -311,8 +317,10 @@ def cancel(call: Call) -> ApiResponse:
 
 
 def _set_state(call: Call, state: BackfillState) -> ApiResponse:
-    backfill_id, reason = _id(call), call.body.reason
-    partition, row = partition_of(backfill_id), None
+    backfill_id = _id(call)
+    reason = call.body.reason
+    partition = partition_of(backfill_id)
+    row = None
 
     def work(conn: Connection) -> ApiResponse:
         nonlocal row
@@ -340,22 +348,41 @@ def _plan_view(plan: _Plan, missing: dict[datetime, list[str]]) -> Json:
     request = plan.request
     times = [
         serialize(
-            BackfillTimeOut, nominal_time=at, local_time=_local_text(at, zone.offset(int(at.timestamp()))),
-            status=plan.statuses.get(at), missing_upstream=missing[at],
+            BackfillTimeOut,
+            nominal_time=at,
+            local_time=_local_text(at, zone.offset(int(at.timestamp()))),
+            status=plan.statuses.get(at),
+            missing_upstream=missing[at],
         )
         for at in plan.selection.to_run[:MAX_LISTED_TIMES]
-    ]  # fmt: skip
+    ]
     return serialize(
-        BackfillOut, request, backfill_id=None, job_id=format_job_id(plan.job.job_id), job_name=plan.job.name,
-        state=None, reason=None, from_=request.start, to=request.end, max=request.most, succeeded=0, failed=0,
-        cancelled=0, running=0, estimate_sec=_estimate(request.total, request.most, plan.typical, plan.job),
-        created_at=None, ended_at=None, outcomes=dict(plan.selection.outcomes), times=times,
-    )  # fmt: skip
+        BackfillOut,
+        request,
+        backfill_id=None,
+        job_id=format_job_id(plan.job.job_id),
+        job_name=plan.job.name,
+        state=None,
+        reason=None,
+        from_=request.start,
+        to=request.end,
+        max=request.most,
+        succeeded=0,
+        failed=0,
+        cancelled=0,
+        running=0,
+        estimate_sec=_estimate(request.total, request.most, plan.typical, plan.job),
+        created_at=None,
+        ended_at=None,
+        outcomes=dict(plan.selection.outcomes),
+        times=times,
+    )
 
 
 def _local_text(at: datetime, offset: int) -> str:
     local = (at + timedelta(seconds=offset)).replace(tzinfo=None)
-    sign, minutes = "-" if offset < 0 else "+", abs(offset) // 60
+    sign = "-" if offset < 0 else "+"
+    minutes = abs(offset) // 60
     return f"{local.isoformat()}{sign}{minutes // 60:02}:{minutes % 60:02}"
 
 
@@ -372,40 +399,91 @@ def _estimate(count: int, concurrency: int, typical: timedelta | None, job: Job 
 def _view(row: Any, typical: timedelta | None = None, job: Job | None = None) -> Json:
     remaining = 0 if row.ended_at else max(row.total - row.succeeded - row.failed - row.cancelled, 0)
     return serialize(
-        BackfillOut, row, backfill_id=format_backfill_id(row.backfill_id), job_id=format_job_id(row.job_id),
-        from_=row.from_at, to=row.to_at, max=row.most, running=len(row.live),
+        BackfillOut,
+        row,
+        backfill_id=format_backfill_id(row.backfill_id),
+        job_id=format_job_id(row.job_id),
+        from_=row.from_at,
+        to=row.to_at,
+        max=row.most,
+        running=len(row.live),
         estimate_sec=_estimate(remaining, row.most, typical, job),
-    )  # fmt: skip
+    )
 
 
 OPERATIONS = (
     Operation(
-        "startBackfill", "POST", "/jobs/{job_id}/backfills", start,
-        "Run the scheduled times of a past range that never ran, or repeat them", tag="backfills", status=201,
-        alternate_status=200, request=BackfillBody, query=WriteQuery, response=BackfillOut,
-        problems=("not_found", "backfill_exists", *KEY_PROBLEMS), headers=("Location",), idempotent=True,
+        "startBackfill",
+        "POST",
+        "/jobs/{job_id}/backfills",
+        start,
+        "Run the scheduled times of a past range that never ran, or repeat them",
+        tag="backfills",
+        status=201,
+        alternate_status=200,
+        request=BackfillBody,
+        query=WriteQuery,
+        response=BackfillOut,
+        problems=("not_found", "backfill_exists", *KEY_PROBLEMS),
+        headers=("Location",),
+        idempotent=True,
     ),
     Operation(
-        "listBackfills", "GET", "/backfills", index, "List backfills, newest first", tag="backfills",
-        query=BackfillQuery, response=BackfillPage, problems=("bad_cursor", "not_found"), headers=("Link",),
+        "listBackfills",
+        "GET",
+        "/backfills",
+        index,
+        "List backfills, newest first",
+        tag="backfills",
+        query=BackfillQuery,
+        response=BackfillPage,
+        problems=("bad_cursor", "not_found"),
+        headers=("Link",),
     ),
     Operation(
-        "getBackfill", "GET", "/backfills/{backfill_id}", read, "Get a backfill", tag="backfills",
-        response=BackfillOut, problems=("not_found",),
+        "getBackfill",
+        "GET",
+        "/backfills/{backfill_id}",
+        read,
+        "Get a backfill",
+        tag="backfills",
+        response=BackfillOut,
+        problems=("not_found",),
     ),
     Operation(
-        "pauseBackfill", "POST", "/backfills/{backfill_id}/pause", pause,
-        "Pause a backfill; its unfinished runs continue", tag="backfills", request=ReasonBody,
-        response=BackfillOut, problems=("not_found", "backfill_final", *KEY_PROBLEMS), idempotent=True,
+        "pauseBackfill",
+        "POST",
+        "/backfills/{backfill_id}/pause",
+        pause,
+        "Pause a backfill; its unfinished runs continue",
+        tag="backfills",
+        request=ReasonBody,
+        response=BackfillOut,
+        problems=("not_found", "backfill_final", *KEY_PROBLEMS),
+        idempotent=True,
     ),
     Operation(
-        "resumeBackfill", "POST", "/backfills/{backfill_id}/resume", resume, "Resume a backfill", tag="backfills",
-        request=ReasonBody, response=BackfillOut,
-        problems=("not_found", "backfill_final", "conflict", *KEY_PROBLEMS), idempotent=True,
+        "resumeBackfill",
+        "POST",
+        "/backfills/{backfill_id}/resume",
+        resume,
+        "Resume a backfill",
+        tag="backfills",
+        request=ReasonBody,
+        response=BackfillOut,
+        problems=("not_found", "backfill_final", "conflict", *KEY_PROBLEMS),
+        idempotent=True,
     ),
     Operation(
-        "cancelBackfill", "POST", "/backfills/{backfill_id}/cancel", cancel,
-        "Cancel a backfill and its unfinished runs", tag="backfills", request=ReasonBody, response=BackfillOut,
-        problems=("not_found", "backfill_final", *KEY_PROBLEMS), idempotent=True,
+        "cancelBackfill",
+        "POST",
+        "/backfills/{backfill_id}/cancel",
+        cancel,
+        "Cancel a backfill and its unfinished runs",
+        tag="backfills",
+        request=ReasonBody,
+        response=BackfillOut,
+        problems=("not_found", "backfill_final", *KEY_PROBLEMS),
+        idempotent=True,
     ),
-)  # fmt: skip
+)

@@ -91,11 +91,20 @@ class WorkflowChoice(Document):
     def filter(self, namespace: str) -> listing.WorkflowFilter:
         """Return the filter for the store."""
         return listing.WorkflowFilter(
-            namespace=namespace, statuses=tuple(sorted(LIVE)), workflow=self.workflow, search=self.search,
-            labels=self.labels, release=self.release, parent=self.parent, has_children=self.children,
-            is_stuck=bool(self.stuck or self.cause), cause=self.cause, is_paused=self.paused, start=self.from_,
+            namespace=namespace,
+            statuses=tuple(sorted(LIVE)),
+            workflow=self.workflow,
+            search=self.search,
+            labels=self.labels,
+            release=self.release,
+            parent=self.parent,
+            has_children=self.children,
+            is_stuck=bool(self.stuck or self.cause),
+            cause=self.cause,
+            is_paused=self.paused,
+            start=self.from_,
             end=self.to,
-        )  # fmt: skip
+        )
 
 
 class _Batch(Document):
@@ -273,7 +282,9 @@ def _process_items(
     call: Call, parameter: str, action: str, names: Iterable[str], handler: _Handler
 ) -> ApiResponse:
     """Process the items one after the other."""
-    processed, refused, warnings = 0, [], []
+    processed = 0
+    refused = []
+    warnings = []
     body = {name: value for name, value in call.body.model_dump().items() if value}
     headers = {name: value for name, value in call.headers.items() if name != "if-match"}
     for name in names:
@@ -303,16 +314,39 @@ def _process_items(
 
 OPERATIONS = (
     Operation(
-        "changeJobs", "POST", "/jobs/batch", jobs, "Pause, resume, run or delete many jobs", tag="jobs",
-        request=JobBatch, response=BatchOut, problems=("count_differs", *KEY_PROBLEMS), idempotent=True,
+        "changeJobs",
+        "POST",
+        "/jobs/batch",
+        jobs,
+        "Pause, resume, run or delete many jobs",
+        tag="jobs",
+        request=JobBatch,
+        response=BatchOut,
+        problems=("count_differs", *KEY_PROBLEMS),
+        idempotent=True,
     ),
     Operation(
-        "changeRuns", "POST", "/runs/batch", runs, "Cancel or rerun many runs", tag="runs", request=RunBatch,
-        response=BatchOut, problems=("count_differs", *KEY_PROBLEMS), idempotent=True,
+        "changeRuns",
+        "POST",
+        "/runs/batch",
+        runs,
+        "Cancel or rerun many runs",
+        tag="runs",
+        request=RunBatch,
+        response=BatchOut,
+        problems=("count_differs", *KEY_PROBLEMS),
+        idempotent=True,
     ),
     Operation(
-        "changeWorkflows", "POST", "/workflow-actions", workflows,
-        "Retry, pause, resume, cancel or terminate many workflows", tag="workflows", request=WorkflowBatch,
-        response=BatchOut, problems=("count_differs", "not_found", *KEY_PROBLEMS), idempotent=True,
+        "changeWorkflows",
+        "POST",
+        "/workflow-actions",
+        workflows,
+        "Retry, pause, resume, cancel or terminate many workflows",
+        tag="workflows",
+        request=WorkflowBatch,
+        response=BatchOut,
+        problems=("count_differs", "not_found", *KEY_PROBLEMS),
+        idempotent=True,
     ),
-)  # fmt: skip
+)

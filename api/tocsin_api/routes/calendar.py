@@ -111,7 +111,8 @@ def _span(query: CalendarSpanQuery, now: datetime) -> tuple[datetime, datetime, 
 
 def occurrences(call: Call) -> ApiResponse:
     """GET /occurrences"""
-    query, shards = call.query_as(CalendarQuery), call.settings.shards
+    query = call.query_as(CalendarQuery)
+    shards = call.settings.shards
     now = call.first_shard(database_now)
     start, _, hours = _span(query, now)
     result = calendar.read(shards, call.namespace, start, hours, now)
@@ -122,11 +123,14 @@ def occurrences(call: Call) -> ApiResponse:
         missed[max(0, (gap.last - start) // calendar.HOUR)] += gap.count
     items = [
         serialize(
-            HourOut, time=start + hour * calendar.HOUR, scheduled=count, missed=missed[hour],
+            HourOut,
+            time=start + hour * calendar.HOUR,
+            scheduled=count,
+            missed=missed[hour],
             **({"runs": runs[hour]} if runs else {}),
         )
         for hour, count in enumerate(result.hours)
-    ]  # fmt: skip
+    ]
     gaps = [
         serialize(MissedOut, gap, job_id=format_job_id(gap.job_id), first_time=gap.first, last_time=gap.last)
         for gap in result.missed[:100]
@@ -150,11 +154,23 @@ def due(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "getCalendar", "GET", "/occurrences", occurrences, "Count the scheduled times of all jobs by hour",
-        tag="schedules", query=CalendarQuery, response=CalendarOut,
+        "getCalendar",
+        "GET",
+        "/occurrences",
+        occurrences,
+        "Count the scheduled times of all jobs by hour",
+        tag="schedules",
+        query=CalendarQuery,
+        response=CalendarOut,
     ),
     Operation(
-        "listDueJobs", "GET", "/occurrences/jobs", due, "List the jobs with upcoming times in a time span",
-        tag="schedules", query=CalendarSpanQuery, response=DueJobsOut,
+        "listDueJobs",
+        "GET",
+        "/occurrences/jobs",
+        due,
+        "List the jobs with upcoming times in a time span",
+        tag="schedules",
+        query=CalendarSpanQuery,
+        response=DueJobsOut,
     ),
-)  # fmt: skip
+)

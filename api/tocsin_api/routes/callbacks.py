@@ -47,7 +47,8 @@ class CompletionBody(Document):
 
 def complete(call: Call) -> ApiResponse:
     """POST /runs/{runId}/complete"""
-    key, body = call.run, call.body
+    key = call.run
+    body = call.body
     token = read_callback_token(call.headers.get(TOKEN_HEADER))
     namespace, mask = _team_and_mask(call)
     limit = call.settings.policy.output_limit(namespace, call.settings.output_limit)
@@ -80,7 +81,8 @@ class ProgressBody(Document):
 
 def progress(call: Call) -> ApiResponse:
     """POST /runs/{runId}/progress"""
-    key, body = call.run, call.body
+    key = call.run
+    body = call.body
     token = read_callback_token(call.headers.get(TOKEN_HEADER))
     _, mask = _team_and_mask(call)
     report = callbacks.Progress(
@@ -129,7 +131,8 @@ def _team_and_mask(call: Call) -> tuple[str, Mask | None]:
     The mask also covers the job's current secrets, since a report may arrive before the worker has stored
     which secrets it sent. Raises SecretKeyError and ShardUnavailableError.
     """
-    key, settings = call.run, call.settings
+    key = call.run
+    settings = call.settings
 
     def work(conn: Connection) -> tuple[bytes | None, tuple[str, list[str]]]:
         return callbacks.sent_secrets(conn, key), uses_of(conn, key.job_id)
@@ -157,7 +160,8 @@ def report_of(body: CompletionBody, step_kind: str | None, limit: int, mask: Mas
         limit = result_limit(limit)
     # `tocsin_track` before 0.4.0 sends a result as it is, and the text "123" must not become a number.
     is_text = isinstance(body.output, str) and (step_kind != "celery" or body.content_type is not None)
-    output, succeeded = _output(body, is_text, limit, mask), body.status == "succeeded"
+    output = _output(body, is_text, limit, mask)
+    succeeded = body.status == "succeeded"
     if succeeded and step_kind is not None and output is not None and output.truncated:
         return callbacks.Report(succeeded=False, error=oversize_error(output), retry=False)
     return callbacks.Report(
@@ -190,13 +194,29 @@ def _output(body: Any, is_text: bool, limit: int, mask: Mask | None) -> Output |
 
 OPERATIONS = (
     Operation(
-        "completeRun", "POST", "/runs/{run_id}/complete", complete,
-        "Report the outcome of a run, with its callback token", tag="runs", status=204, request=CompletionBody,
-        problems=("bad_token", "not_found", *KEY_PROBLEMS), idempotent=True, token=True, has_values=True,
+        "completeRun",
+        "POST",
+        "/runs/{run_id}/complete",
+        complete,
+        "Report the outcome of a run, with its callback token",
+        tag="runs",
+        status=204,
+        request=CompletionBody,
+        problems=("bad_token", "not_found", *KEY_PROBLEMS),
+        idempotent=True,
+        token=True,
+        has_values=True,
     ),
     Operation(
-        "reportProgress", "POST", "/runs/{run_id}/progress", progress,
-        "Report the progress of a run, with its callback token", tag="runs", status=204, request=ProgressBody,
-        problems=("bad_token", "not_found", "no_total"), token=True,
+        "reportProgress",
+        "POST",
+        "/runs/{run_id}/progress",
+        progress,
+        "Report the progress of a run, with its callback token",
+        tag="runs",
+        status=204,
+        request=ProgressBody,
+        problems=("bad_token", "not_found", "no_total"),
+        token=True,
     ),
-)  # fmt: skip
+)

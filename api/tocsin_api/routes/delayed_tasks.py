@@ -151,7 +151,8 @@ def parked(call: Call) -> ApiResponse:
 
 def change(action: DelayedAction, call: Call) -> ApiResponse:
     """POST /delayed-tasks/{cancel,send,move,return}"""
-    body, shards = call.body, call.settings.shards
+    body = call.body
+    shards = call.settings.shards
     conditions = DelayedFilter(namespace=call.namespace, task_ids=body.task_ids)
     if body.filter is not None:
         conditions = replace(_filter(call, body.filter), status=body.filter.status)
@@ -178,35 +179,75 @@ def _filter(call: Call, filters: DelayedSummaryQuery | DelayedSelection) -> Dela
 
 OPERATIONS = (
     Operation(
-        "listDelayedTasks", "GET", "/delayed-tasks", index, "List delayed Celery tasks by due time",
-        tag="delayed tasks", query=DelayedQuery, response=DelayedPage, problems=("bad_cursor",), headers=("Link",),
+        "listDelayedTasks",
+        "GET",
+        "/delayed-tasks",
+        index,
+        "List delayed Celery tasks by due time",
+        tag="delayed tasks",
+        query=DelayedQuery,
+        response=DelayedPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
     ),
     Operation(
-        "summarizeDelayedTasks", "GET", "/delayed-tasks/summary", summary,
-        "Count the delayed tasks that are not sent yet by name", tag="delayed tasks", query=DelayedSummaryQuery,
+        "summarizeDelayedTasks",
+        "GET",
+        "/delayed-tasks/summary",
+        summary,
+        "Count the delayed tasks that are not sent yet by name",
+        tag="delayed tasks",
+        query=DelayedSummaryQuery,
         response=DelayedSummary,
     ),
     Operation(
-        "countParkedTasks", "GET", "/delayed-tasks/parked", parked,
-        "Count the delayed tasks that are still in the broker", tag="delayed tasks", response=ParkedTasks,
+        "countParkedTasks",
+        "GET",
+        "/delayed-tasks/parked",
+        parked,
+        "Count the delayed tasks that are still in the broker",
+        tag="delayed tasks",
+        response=ParkedTasks,
         problems=("broker_unavailable",),
     ),
     Operation(
-        "cancelDelayedTasks", "POST", "/delayed-tasks/cancel", partial(change, DelayedAction.CANCEL),
-        "Cancel delayed tasks; a worker records them as REVOKED", tag="delayed tasks", request=DelayedBody,
+        "cancelDelayedTasks",
+        "POST",
+        "/delayed-tasks/cancel",
+        partial(change, DelayedAction.CANCEL),
+        "Cancel delayed tasks; a worker records them as REVOKED",
+        tag="delayed tasks",
+        request=DelayedBody,
         response=DelayedChange,
     ),
     Operation(
-        "sendDelayedTasks", "POST", "/delayed-tasks/send", partial(change, DelayedAction.SEND),
-        "Send delayed tasks now", tag="delayed tasks", request=DelayedBody, response=DelayedChange,
+        "sendDelayedTasks",
+        "POST",
+        "/delayed-tasks/send",
+        partial(change, DelayedAction.SEND),
+        "Send delayed tasks now",
+        tag="delayed tasks",
+        request=DelayedBody,
+        response=DelayedChange,
     ),
     Operation(
-        "moveDelayedTasks", "POST", "/delayed-tasks/move", partial(change, DelayedAction.MOVE),
-        "Give delayed tasks another time", tag="delayed tasks", request=DelayedMoveBody, response=DelayedChange,
+        "moveDelayedTasks",
+        "POST",
+        "/delayed-tasks/move",
+        partial(change, DelayedAction.MOVE),
+        "Give delayed tasks another time",
+        tag="delayed tasks",
+        request=DelayedMoveBody,
+        response=DelayedChange,
     ),
     Operation(
-        "returnDelayedTasks", "POST", "/delayed-tasks/return", partial(change, DelayedAction.RETURN),
-        "Send delayed tasks with their `eta`, to wait in Celery's workers", tag="delayed tasks",
-        request=DelayedBody, response=DelayedChange,
+        "returnDelayedTasks",
+        "POST",
+        "/delayed-tasks/return",
+        partial(change, DelayedAction.RETURN),
+        "Send delayed tasks with their `eta`, to wait in Celery's workers",
+        tag="delayed tasks",
+        request=DelayedBody,
+        response=DelayedChange,
     ),
-)  # fmt: skip
+)

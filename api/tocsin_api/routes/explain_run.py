@@ -173,7 +173,8 @@ def _causes(call: Call, facts: _Facts) -> Iterable[Cause]:
 
 def _not_due(facts: _Facts) -> Cause | None:
     """Return the cause of a scheduled run that waits for its time, its target, a resume or an event."""
-    reason, due = facts.run.row.reason, facts.run.next_attempt_at
+    reason = facts.run.row.reason
+    due = facts.run.next_attempt_at
     if reason == Reason.PAUSED:
         return _PAUSED
     if reason == Reason.JOB_PAUSED:
@@ -232,7 +233,8 @@ def upstream_states(call: Call, key: RunKey) -> tuple[waits.Wait | None, list[Up
     wait = call.transaction(key.partition, lambda conn: waits.of_run(driver(conn), key))
     if wait is None:
         return None, []
-    shards, period = call.settings.shards, wait.period
+    shards = call.settings.shards
+    period = wait.period
     return wait, [states.read(shards, call.namespace, name, [period])[period] for name in wait.names]
 
 
@@ -316,7 +318,8 @@ def _due_later(facts: _Facts, due: datetime) -> Cause:
 def _queued(call: Call, wait: WaitingRun, state: WaitState) -> Cause:
     """Return the cause of a run that is in the queue of its tier, pool and kind."""
     queue = f"tier {wait.tier}, pool {wait.pool}" + (f", {wait.kind} jobs" if wait.kind != "http" else "")
-    code, fix = state.worker_cause(wait), None
+    code = state.worker_cause(wait)
+    fix = None
     workers = state.workers(wait.tier, wait.pool, wait.kind)
     if code == WaitCode.NO_WORKER and workers.out_of_service:
         detail = f"No worker takes runs of {queue}; {workers.out_of_service} are out of service."
@@ -361,7 +364,8 @@ def _behind_own_job(facts: _Facts, since: datetime) -> Cause:
 
 def _behind_limit(call: Call, facts: _Facts, wait: WaitingRun, state: WaitState, code: WaitCode) -> Cause:
     """Return the cause of a run without a permit. The permits are stored in the partition of the team."""
-    team, home = call.namespace, home_of(call.namespace)
+    team = call.namespace
+    home = home_of(call.namespace)
     limit_key = f"{team}/" if code == WaitCode.TEAM_LIMIT or wait.limit_key is None else wait.limit_key
     holders = call.transaction(home, lambda conn: wait_causes.permit_holders(conn, home, limit_key))
     blockers = [blocker for holder in holders if (blocker := _with_job_name(call, holder))]
@@ -409,7 +413,13 @@ def cause_view(cause: Cause) -> Json:
 
 OPERATIONS = (
     Operation(
-        "explainRun", "GET", "/runs/{run_id}/why", why, "Explain what a run waits for", tag="runs",
-        response=WhyOut, problems=("not_found", "gone"),
+        "explainRun",
+        "GET",
+        "/runs/{run_id}/why",
+        why,
+        "Explain what a run waits for",
+        tag="runs",
+        response=WhyOut,
+        problems=("not_found", "gone"),
     ),
-)  # fmt: skip
+)

@@ -123,15 +123,27 @@ def _view(job: Job, facts: time_facts.Facts, explanation: why.Explanation) -> Js
     if facts.schedule is not None and not facts.paused and facts.deleted_at is None:
         upcoming = job.first_unused(schedules.next_after(facts.schedule, facts.now))
     return serialize(
-        ExplanationOut, explanation, job_id=format_job_id(job.job_id), job_name=job.name, time_zone=facts.zone.name,
-        nominal_time=facts.at, steps=[serialize(StepOut, step) for step in explanation.steps], next_time=upcoming,
-    )  # fmt: skip
+        ExplanationOut,
+        explanation,
+        job_id=format_job_id(job.job_id),
+        job_name=job.name,
+        time_zone=facts.zone.name,
+        nominal_time=facts.at,
+        steps=[serialize(StepOut, step) for step in explanation.steps],
+        next_time=upcoming,
+    )
 
 
 OPERATIONS = (
     Operation(
-        "explainTime", "GET", "/jobs/{job_id}/why", explain,
-        "Explain why a scheduled time of a job ran, ran late or did not run", tag="runs", query=TimeQuery,
-        response=ExplanationOut, problems=("not_found",),
+        "explainTime",
+        "GET",
+        "/jobs/{job_id}/why",
+        explain,
+        "Explain why a scheduled time of a job ran, ran late or did not run",
+        tag="runs",
+        query=TimeQuery,
+        response=ExplanationOut,
+        problems=("not_found",),
     ),
-)  # fmt: skip
+)

@@ -91,7 +91,13 @@ def index(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "listFindings", "GET", "/findings", index, "List problems of the cluster, as `tocsin doctor` does",
-        tag="server", response=FindingPage, needs=Scope.CLUSTER,
+        "listFindings",
+        "GET",
+        "/findings",
+        index,
+        "List problems of the cluster, as `tocsin doctor` does",
+        tag="server",
+        response=FindingPage,
+        needs=Scope.CLUSTER,
     ),
-)  # fmt: skip
+)

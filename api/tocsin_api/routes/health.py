@@ -63,7 +63,8 @@ def ready(call: Call) -> ApiResponse:
         )
     problems, serving = check_shards(call.settings.shards)
     if of_parts := [problem for lines in _threads.map(_problems_of_part, PARTS) for problem in lines]:
-        problems, serving = [*problems, *of_parts], False
+        problems = [*problems, *of_parts]
+        serving = False
     status = "ok" if not problems else "degraded" if serving else "unavailable"
     body = serialize(HealthOut, status=status, problems=problems)
     return as_json(body) if serving else as_json(body, 503, {"retry-after": "2"})
@@ -83,18 +84,36 @@ def explain(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "explainProblem", "GET", "/problems/{code}", explain, "Describe a problem type", tag="server",
-        problems=("not_found",), needs=Scope.PUBLIC,
-    ),
-    Operation(
-        "health", "GET", "/healthz", health, "Check that the process responds", tag="server", response=HealthOut,
+        "explainProblem",
+        "GET",
+        "/problems/{code}",
+        explain,
+        "Describe a problem type",
+        tag="server",
+        problems=("not_found",),
         needs=Scope.PUBLIC,
     ),
     Operation(
-        "ready", "GET", "/readyz", ready, "Check that the shards respond", tag="server", response=HealthOut,
+        "health",
+        "GET",
+        "/healthz",
+        health,
+        "Check that the process responds",
+        tag="server",
+        response=HealthOut,
         needs=Scope.PUBLIC,
     ),
-)  # fmt: skip
+    Operation(
+        "ready",
+        "GET",
+        "/readyz",
+        ready,
+        "Check that the shards respond",
+        tag="server",
+        response=HealthOut,
+        needs=Scope.PUBLIC,
+    ),
+)
 
 
 def check_shards(shards: ShardMap) -> tuple[list[str], bool]:
@@ -105,7 +124,8 @@ def check_shards(shards: ShardMap) -> tuple[list[str], bool]:
                 _checks[shard] = _threads.submit(_problem_of, shard)
         checks = {shard: _checks[shard] for shard in shards.shards}
     wait(checks.values(), TIMEOUT)
-    problems, serving = [], False
+    problems = []
+    serving = False
     for shard, check in checks.items():
         if not check.done():
             problems.append(f"shard {shard.name} has not responded within {TIMEOUT:g} s")

@@ -85,12 +85,11 @@ def _check_channel_name(name: str) -> None:
     """Refuse a name that no job can have. The model accepts it, because stored jobs may contain one."""
     if re.fullmatch(NAME_PATTERN, name):
         return
-    subject, fix = repr(name[:80]), "write the name of a channel: up to 128 letters, digits, dots, - and _"
+    subject = repr(name[:80])
+    fix = "write the name of a channel: up to 128 letters, digits, dots, - and _"
     if "://" in name:  # not repeated: the URL of a webhook is a credential
-        subject, fix = (
-            "a URL",
-            "create a channel with the task {notice: {webhook: URL}}, and write its name here",
-        )
+        subject = "a URL"
+        fix = "create a channel with the task {notice: {webhook: URL}}, and write its name here"
     elif "@" in name:
         fix = "create a channel with the task {notice: {email: ADDRESS}}, and write its name here"
     detail = f"{subject} is not a valid name of a channel"
@@ -158,7 +157,8 @@ def shift_warnings(job: Job, conn: Connection, schedule: schedules.Schedule) -> 
 
 
 def _changed_day(job: Job, changed: shifts.ChangedDay) -> Problem:
-    before, after = instant_text(changed.before), changed.after and instant_text(changed.after)
+    before = instant_text(changed.before)
+    after = changed.after and instant_text(changed.after)
     if changed.is_doubled:
         code = "shifted_day_repeats"
         detail = f"the run for {changed.day} was made at {before}, and is now made again at {after}"
@@ -221,7 +221,8 @@ def _overlapping(schedule: schedules.Schedule, typical: timedelta | None) -> lis
     if not intervals or typical <= min(intervals):
         return []
     rounded = timedelta(seconds=round(typical.total_seconds(), 1))
-    typical_text, interval = duration_text(rounded), duration_text(min(intervals))
+    typical_text = duration_text(rounded)
+    interval = duration_text(min(intervals))
     overlapping = Problem(
         pointer="#/concurrency/overlap",
         code="overlaps_itself",

@@ -43,7 +43,8 @@ class DependenciesOut(Out):
 def read(call: Call) -> ApiResponse:
     """GET /jobs/{jobId}/dependencies"""
     job = call.transaction(call.job.partition, lambda conn: jobs.get(conn, call.job))
-    names, shards = (job.document.get("after") or {}).get("jobs", ()), call.settings.shards
+    names = (job.document.get("after") or {}).get("jobs", ())
+    shards = call.settings.shards
     rows, missing = neighbours(shards, call.namespace, job.name, names, MAX_DOWNSTREAM_JOBS + 1)
     check_complete(missing)
     runs = last_runs(shards, [row.job_id for row in rows])
@@ -69,8 +70,13 @@ def read(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "getJobDependencies", "GET", "/jobs/{job_id}/dependencies", read,
-        "List the jobs that a job runs after, and those that run after it", tag="jobs", response=DependenciesOut,
+        "getJobDependencies",
+        "GET",
+        "/jobs/{job_id}/dependencies",
+        read,
+        "List the jobs that a job runs after, and those that run after it",
+        tag="jobs",
+        response=DependenciesOut,
         problems=("not_found",),
     ),
-)  # fmt: skip
+)

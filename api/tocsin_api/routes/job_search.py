@@ -117,17 +117,22 @@ def parse_search(text: str) -> Search:
 
 def index(call: Call) -> ApiResponse:
     """GET /jobs/search"""
-    query, shards = call.query_as(JobSearchQuery), call.settings.shards
-    terms, pager = parse_search(query.q), Pager(call, "job-search")
+    query = call.query_as(JobSearchQuery)
+    shards = call.settings.shards
+    terms = parse_search(query.q)
+    pager = Pager(call, "job-search")
     offset, before = pager.position(int, UUID) or (0, None)
     matches = search.find(shards, call.namespace, terms, query.state, query.sort)
-    order, complete, missing = query.sort, query.state not in matches.truncated, matches.missing
+    order = query.sort
+    complete = query.state not in matches.truncated
+    missing = matches.missing
     if not complete and query.state != "failing" and terms == Search():
         # Without a search, an index lists any number of jobs, but only in this order.
         paused = {"paused": True, "active": False}.get(query.state)
         job_filter = listing.JobFilter(namespace=call.namespace, paused=paused)
         rows, missing = listing.partial(shards, job_filter, before, pager.size)
-        order, complete = "newest", True
+        order = "newest"
+        complete = True
     else:
         job_ids = [row.job_id for row in matches.rows]
         if before in job_ids:  # jobs that were added or deleted meanwhile have moved the position
@@ -140,11 +145,17 @@ def index(call: Call) -> ApiResponse:
         for state, count in matches.counts.items()
     }
     return pager.respond(
-        JobSearchPage, rows, lambda job: _view(job, runs.get(job.job_id, [])),
-        lambda job: (offset + pager.limit - 1, job.job_id), counts=counts, sort=order,
-        complete=complete and not matches.newest_only, names_only=matches.names_only,
-        newest_only=matches.newest_only, **incomplete,
-    )  # fmt: skip
+        JobSearchPage,
+        rows,
+        lambda job: _view(job, runs.get(job.job_id, [])),
+        lambda job: (offset + pager.limit - 1, job.job_id),
+        counts=counts,
+        sort=order,
+        complete=complete and not matches.newest_only,
+        names_only=matches.names_only,
+        newest_only=matches.newest_only,
+        **incomplete,
+    )
 
 
 def _view(job: Job, runs: list[Any]) -> Json:
@@ -158,7 +169,15 @@ def _duration(run: Any) -> float | None:
 
 OPERATIONS = (
     Operation(
-        "searchJobs", "GET", "/jobs/search", index, "Search, count and sort jobs", tag="jobs", query=JobSearchQuery,
-        response=JobSearchPage, problems=("bad_cursor",), headers=("Link",),
+        "searchJobs",
+        "GET",
+        "/jobs/search",
+        index,
+        "Search, count and sort jobs",
+        tag="jobs",
+        query=JobSearchQuery,
+        response=JobSearchPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
     ),
-)  # fmt: skip
+)

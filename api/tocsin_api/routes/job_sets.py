@@ -106,13 +106,15 @@ def apply(call: Call) -> ApiResponse:
     writes = []
     # In the order of the shards, so that concurrent requests meet at the first lock of the quota.
     for shard in filter({**numbers, **removals}.__contains__, call.settings.shards.shards):
-        own, removed = numbers.get(shard, []), removals.get(shard, [])
+        own = numbers.get(shard, [])
+        removed = removals.get(shard, [])
         partition = _ref(call, removed[0] if removed else body.jobs[own[0]].job.name).partition
         planned = sum(body.jobs[number].version is None for number in {*range(len(body.jobs))} - {*own})
         planned -= quotas.counted_jobs(call, [_ref(call, name) for name in {*body.remove} - {*removed}])
         write = partial(_apply, call=call, numbers=own, removed=removed)
         writes.append((partition, quotas.within_quota(call, "jobs", partition, write, planned)))
-    totals, warnings = Counter(created=0, updated=0, unchanged=0, removed=0), list[Problem]()
+    totals = Counter(created=0, updated=0, unchanged=0, removed=0)
+    warnings = list[Problem]()
     for partition, work in writes:
         counts, shard_warnings = call.transaction(
             partition, partial(rolled_back, write=work) if call.query_as(WriteQuery).dry_run else work
@@ -149,7 +151,9 @@ def _apply(
         updated, job_edits.edit_all(conn, edits) if edits else (), strict=True
     ):
         results[number] = job, "updated" if is_changed else "unchanged"
-    counts, changes, warnings = Counter(outcome for _, outcome in results.values()), [], []
+    counts = Counter(outcome for _, outcome in results.values())
+    changes = []
+    warnings = []
     for number, (job, outcome) in sorted(results.items()):
         if outcome != "unchanged":
             changes.append((job.partition, _change(call, job.name, raw_jobs[number])))
@@ -188,7 +192,8 @@ def _by_shard(call: Call, items: Any, name_of: Callable[[Any], str]) -> dict[Sha
 
 def _check(call: Call, body: ApplyBody) -> None:
     """Check what needs no lock, for all shards. Raises InvalidError with the problems of all jobs, ConflictError."""
-    names, problems = set(body.remove), list[Problem]()
+    names = set(body.remove)
+    problems = list[Problem]()
     for number, item in enumerate(body.jobs):
         try:
             with problems_under(f"#/jobs/{number}/job"):
@@ -236,12 +241,26 @@ def _ref(call: Call, name: str, job_id: UUID | None = None) -> JobRef:
 
 OPERATIONS = (
     Operation(
-        "lookUpJobs", "POST", "/jobs/lookup", look_up, "Get several jobs by name", tag="jobs", request=LookUpBody,
-        response=JobPage, needs=Scope.READ,
+        "lookUpJobs",
+        "POST",
+        "/jobs/lookup",
+        look_up,
+        "Get several jobs by name",
+        tag="jobs",
+        request=LookUpBody,
+        response=JobPage,
+        needs=Scope.READ,
     ),
     Operation(
-        "applyJobs", "POST", "/jobs/apply", apply, "Create, update and delete jobs to match a set of documents",
-        tag="jobs", request=ApplyBody, query=WriteQuery, response=ApplyOut,
+        "applyJobs",
+        "POST",
+        "/jobs/apply",
+        apply,
+        "Create, update and delete jobs to match a set of documents",
+        tag="jobs",
+        request=ApplyBody,
+        query=WriteQuery,
+        response=ApplyOut,
         problems=("name_taken", "not_found", "stale_version", "job_in_use", "workflow_id_taken"),
     ),
-)  # fmt: skip
+)

@@ -300,7 +300,8 @@ def resume(call: Call) -> ApiResponse:
 
 
 def _set_paused(call: Call, paused: bool) -> ApiResponse:
-    expected, ref = call.if_match(), call.job
+    expected = call.if_match()
+    ref = call.job
 
     def work(conn: Connection) -> ApiResponse:
         job = job_edits.set_paused(conn, ref, paused, call.body.reason, expected)
@@ -358,7 +359,8 @@ def index(call: Call) -> ApiResponse:
         before=query.to,
         labels=labels_of(query.label),
     )
-    pager, shards = Pager(call, "jobs"), call.settings.shards
+    pager = Pager(call, "jobs")
+    shards = call.settings.shards
     rows, missing = listing.partial(shards, job_filter, pager.position(UUID), pager.size)
     incomplete = check_complete(missing, partial=query.partial)
     runs = last_runs(shards, [job.job_id for job in rows[: pager.limit]])
@@ -370,42 +372,111 @@ def index(call: Call) -> ApiResponse:
 
 
 _CREATE = Operation(
-    "createJob", "POST", "/jobs", create, "Create a job", tag="jobs", status=201, alternate_status=200,
-    request=JobDocument, query=WriteQuery, response=JobOut, problems=("name_taken", *KEY_PROBLEMS),
-    headers=("Location", "ETag"), idempotent=True,
-)  # fmt: skip
+    "createJob",
+    "POST",
+    "/jobs",
+    create,
+    "Create a job",
+    tag="jobs",
+    status=201,
+    alternate_status=200,
+    request=JobDocument,
+    query=WriteQuery,
+    response=JobOut,
+    problems=("name_taken", *KEY_PROBLEMS),
+    headers=("Location", "ETag"),
+    idempotent=True,
+)
 OPERATIONS = (
     _CREATE,
     Operation(
-        "createJobs", "POST", "/jobs/bulk", create_many, "Create many jobs, each as POST /jobs does", tag="jobs",
-        request=ItemsBody, response=ItemsOut, problems=("bad_header",), idempotent=True,
+        "createJobs",
+        "POST",
+        "/jobs/bulk",
+        create_many,
+        "Create many jobs, each as POST /jobs does",
+        tag="jobs",
+        request=ItemsBody,
+        response=ItemsOut,
+        problems=("bad_header",),
+        idempotent=True,
     ),
     Operation(
-        "listJobs", "GET", "/jobs", index, "List jobs, newest first", tag="jobs", query=JobQuery, response=JobPage,
-        problems=("bad_cursor",), headers=("Link",),
+        "listJobs",
+        "GET",
+        "/jobs",
+        index,
+        "List jobs, newest first",
+        tag="jobs",
+        query=JobQuery,
+        response=JobPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
     ),
     Operation(
-        "getJob", "GET", "/jobs/{job_id}", read, "Get a job", tag="jobs", response=JobOut,
-        problems=("not_found", "bad_header"), headers=("ETag",),
+        "getJob",
+        "GET",
+        "/jobs/{job_id}",
+        read,
+        "Get a job",
+        tag="jobs",
+        response=JobOut,
+        problems=("not_found", "bad_header"),
+        headers=("ETag",),
     ),
     Operation(
-        "updateJob", "PATCH", "/jobs/{job_id}", patch, "Change a job (merge patch)", tag="jobs", request=PATCH,
-        query=WriteQuery, response=JobOut,
-        problems=("not_found", "stale_version", "workflow_id_taken", *KEY_PROBLEMS), headers=("ETag",),
-        idempotent=True, conditional=True,
+        "updateJob",
+        "PATCH",
+        "/jobs/{job_id}",
+        patch,
+        "Change a job (merge patch)",
+        tag="jobs",
+        request=PATCH,
+        query=WriteQuery,
+        response=JobOut,
+        problems=("not_found", "stale_version", "workflow_id_taken", *KEY_PROBLEMS),
+        headers=("ETag",),
+        idempotent=True,
+        conditional=True,
     ),
     Operation(
-        "deleteJob", "DELETE", "/jobs/{job_id}", delete, "Delete a job and its trigger", tag="jobs", status=204,
-        query=DeleteQuery, problems=("not_found", "stale_version", "bad_header", "job_in_use"), conditional=True,
+        "deleteJob",
+        "DELETE",
+        "/jobs/{job_id}",
+        delete,
+        "Delete a job and its trigger",
+        tag="jobs",
+        status=204,
+        query=DeleteQuery,
+        problems=("not_found", "stale_version", "bad_header", "job_in_use"),
+        conditional=True,
     ),
     Operation(
-        "pauseJob", "POST", "/jobs/{job_id}/pause", pause, "Pause a job", tag="jobs", request=ReasonBody,
-        response=JobOut, problems=("not_found", "stale_version", *KEY_PROBLEMS), headers=("ETag",),
-        idempotent=True, conditional=True,
+        "pauseJob",
+        "POST",
+        "/jobs/{job_id}/pause",
+        pause,
+        "Pause a job",
+        tag="jobs",
+        request=ReasonBody,
+        response=JobOut,
+        problems=("not_found", "stale_version", *KEY_PROBLEMS),
+        headers=("ETag",),
+        idempotent=True,
+        conditional=True,
     ),
     Operation(
-        "resumeJob", "POST", "/jobs/{job_id}/resume", resume, "Resume a job from its next scheduled time",
-        tag="jobs", request=ReasonBody, response=JobOut, problems=("not_found", "stale_version", *KEY_PROBLEMS),
-        headers=("ETag",), idempotent=True, conditional=True,
+        "resumeJob",
+        "POST",
+        "/jobs/{job_id}/resume",
+        resume,
+        "Resume a job from its next scheduled time",
+        tag="jobs",
+        request=ReasonBody,
+        response=JobOut,
+        problems=("not_found", "stale_version", *KEY_PROBLEMS),
+        headers=("ETag",),
+        idempotent=True,
+        conditional=True,
     ),
-)  # fmt: skip
+)

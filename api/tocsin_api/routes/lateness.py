@@ -61,15 +61,26 @@ def show(call: Call) -> ApiResponse:
         for time, level in result.minutes.items()
     ]
     page = serialize(
-        LatenessPage, items=items, waiting=result.present.waiting, lateness_sec=result.present.lateness,
-        tolerance_sec=lateness.TOLERANCE.seconds, complete=result.complete, **incomplete,
-    )  # fmt: skip
+        LatenessPage,
+        items=items,
+        waiting=result.present.waiting,
+        lateness_sec=result.present.lateness,
+        tolerance_sec=lateness.TOLERANCE.seconds,
+        complete=result.complete,
+        **incomplete,
+    )
     return as_json(page)
 
 
 OPERATIONS = (
     Operation(
-        "getRunLateness", "GET", "/runs/lateness", show, "Get the lateness of runs in each minute of the last hours",
-        tag="runs", query=LatenessQuery, response=LatenessPage,
+        "getRunLateness",
+        "GET",
+        "/runs/lateness",
+        show,
+        "Get the lateness of runs in each minute of the last hours",
+        tag="runs",
+        query=LatenessQuery,
+        response=LatenessPage,
     ),
-)  # fmt: skip
+)

@@ -154,12 +154,25 @@ def _view(attempt: int, line: Line) -> Json:
 
 OPERATIONS = (
     Operation(
-        "readLogs", "GET", "/runs/{run_id}/logs", read, "Get the log lines of a run", tag="runs", query=LogQuery,
-        response=LinePage, problems=("not_found", "gone", "bad_cursor"),
+        "readLogs",
+        "GET",
+        "/runs/{run_id}/logs",
+        read,
+        "Get the log lines of a run",
+        tag="runs",
+        query=LogQuery,
+        response=LinePage,
+        problems=("not_found", "gone", "bad_cursor"),
     ),
     Operation(
-        "followRun", "GET", "/runs/{run_id}/events", events,
-        "Stream log lines and state changes of a run as server-sent events or NDJSON", tag="runs", query=LogQuery,
-        problems=("not_found", "gone", "bad_cursor"), streams=True,
+        "followRun",
+        "GET",
+        "/runs/{run_id}/events",
+        events,
+        "Stream log lines and state changes of a run as server-sent events or NDJSON",
+        tag="runs",
+        query=LogQuery,
+        problems=("not_found", "gone", "bad_cursor"),
+        streams=True,
     ),
-)  # fmt: skip
+)

@@ -61,11 +61,23 @@ def put(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "getMaintenance", "GET", "/maintenance", read, "Get the maintenance mode", tag="server",
+        "getMaintenance",
+        "GET",
+        "/maintenance",
+        read,
+        "Get the maintenance mode",
+        tag="server",
         response=MaintenanceOut,
     ),
     Operation(
-        "setMaintenance", "PUT", "/maintenance", put, "Pause or resume all scheduling", tag="server",
-        request=MaintenanceBody, response=MaintenanceOut, needs=Scope.CLUSTER,
+        "setMaintenance",
+        "PUT",
+        "/maintenance",
+        put,
+        "Pause or resume all scheduling",
+        tag="server",
+        request=MaintenanceBody,
+        response=MaintenanceOut,
+        needs=Scope.CLUSTER,
     ),
-)  # fmt: skip
+)

@@ -65,7 +65,8 @@ class QueuePage(BaseModel):
 
 def index(call: Call) -> ApiResponse:
     """GET /queues"""
-    shards, spread = spares.without_empty(call.settings.shards), call.settings.queue_spread
+    shards = spares.without_empty(call.settings.shards)
+    spread = call.settings.queue_spread
     parts = [(use, QueuedRuns()) for use in backlog.ALWAYS]
     for shard in shards:
         parts += transactions.run(shard, lambda conn: backlog.read_queued(transactions.driver(conn)))
@@ -100,7 +101,14 @@ def _view(broker: Any, use: QueueGroup, names: list[str], queued: QueuedRuns, wo
 
 OPERATIONS = (
     Operation(
-        "listQueues", "GET", "/queues", index, "List queues with their backlog and workers", tag="server",
-        response=QueuePage, problems=("broker_unavailable",), needs=Scope.CLUSTER,
+        "listQueues",
+        "GET",
+        "/queues",
+        index,
+        "List queues with their backlog and workers",
+        tag="server",
+        response=QueuePage,
+        problems=("broker_unavailable",),
+        needs=Scope.CLUSTER,
     ),
-)  # fmt: skip
+)

@@ -67,7 +67,8 @@ class RequestCounter:
         with self._lock:
             began, count = self._minutes.get((team, kind), (now, 0))
             if now - began >= MINUTE:
-                began, count = now, 0
+                began = now
+                count = 0
             self._minutes[team, kind] = (began, min(count + 1, limit))
         seconds_left = ceil(began + MINUTE - now)
         headers = {
@@ -95,7 +96,9 @@ REQUESTS = RequestCounter()
 
 def read(call: Call) -> ApiResponse:
     """GET /quota"""
-    policy, team, shards = call.settings.policy, call.namespace, call.settings.shards
+    policy = call.settings.policy
+    team = call.namespace
+    shards = call.settings.shards
     quota = policy.quota_of(team)
     limits = quota.model_dump(mode="json")
     used = {
@@ -138,7 +141,9 @@ def within_quota(
 
     `planned` is the number that the same request adds in other shards.
     """
-    policy, team, shards = call.settings.policy, call.namespace, call.settings.shards
+    policy = call.settings.policy
+    team = call.namespace
+    shards = call.settings.shards
     if (limit := getattr(policy.quota_of(team), resource)) is None:
         return work
     elsewhere = usage.total({*spares.without_empty(shards)} - {shards.shard_of(partition)}, team, resource)
@@ -175,6 +180,12 @@ def check_payload(call: Call, document: JobDocument, messages: Sequence[Document
 
 OPERATIONS = (
     Operation(
-        "getQuota", "GET", "/quota", read, "Get the team's quotas and usage", tag="access", response=QuotaOut,
+        "getQuota",
+        "GET",
+        "/quota",
+        read,
+        "Get the team's quotas and usage",
+        tag="access",
+        response=QuotaOut,
     ),
-)  # fmt: skip
+)

@@ -48,7 +48,8 @@ def requested_time(conn: Connection, job: Job, time: TypedTime | None, pointer: 
         fix = f"choose a time in the years {_YEARS[0]} to {_YEARS[-1]}"
         raise invalid(pointer, "nominal_time_range", detail, fix)
     if not isinstance(time, datetime):
-        start, end = first_moment(zone.name, time), first_moment(zone.name, time + timedelta(days=1))
+        start = first_moment(zone.name, time)
+        end = first_moment(zone.name, time + timedelta(days=1))
         first = occurrences.first_time(conn, job, start, end)
         return RequestedTime(first) if first else RequestedTime(start, empty_day=time)
     if time.tzinfo is not None:
@@ -85,7 +86,8 @@ def changed_outcome(job: Job, at: datetime) -> list[Problem]:
 
 def retry_warnings(conn: Connection, repeated: Run, keeps_time: bool | None) -> list[Problem]:
     """Return a warning if a retry may be meant to repair the time of a run, which a retry does not."""
-    row, time = repeated.row, task_time(repeated.row)
+    row = repeated.row
+    time = task_time(repeated.row)
     has_named_time = row.origin == RunOrigin.SCHEDULE or abs(time - row.created_at) >= timedelta(seconds=1)
     if keeps_time is None and (has_named_time or _uses_time(conn, repeated)):
         code = "time_not_kept"

@@ -39,18 +39,26 @@ def preview(call: Call) -> ApiResponse:
     keys_by_shard: dict[Shard, list[RunKey]] = defaultdict(list)
     for key in filter(None, map(parse_run_id, set(call.body.runs))):
         keys_by_shard[call.settings.shards.shard_of(key.partition)].append(key)
-    workflows, finished = 0, Counter[str]()
+    workflows = 0
+    finished = Counter[str]()
     for keys in keys_by_shard.values():
         read = partial(timeline.finished_work, namespace=call.namespace, keys=keys)
         count, counts = call.transaction(keys[0].partition, read)
-        workflows, finished = workflows + count, finished + counts
+        workflows = workflows + count
+        finished = finished + counts
     return as_json(serialize(RetryPreviewOut, workflows=workflows, finished=dict(finished.most_common())))
 
 
 OPERATIONS = (
     Operation(
-        "previewRetry", "POST", "/runs/retry-preview", preview,
-        "Count the finished work that a retry of workflows would repeat", tag="runs", request=RetryPreviewBody,
-        response=RetryPreviewOut, needs=Scope.READ,
+        "previewRetry",
+        "POST",
+        "/runs/retry-preview",
+        preview,
+        "Count the finished work that a retry of workflows would repeat",
+        tag="runs",
+        request=RetryPreviewBody,
+        response=RetryPreviewOut,
+        needs=Scope.READ,
     ),
-)  # fmt: skip
+)

@@ -74,11 +74,13 @@ class Feed:
             self._reading.release()
 
     def _next(self, end: datetime, span: Span) -> State:
-        changes, start = (*self.state.changes, *span.changes), self.state.start
+        changes = (*self.state.changes, *span.changes)
+        start = self.state.start
         if not span.complete:
             return State((), end, end)
         if len(changes) > MAX_CHANGES:
-            start, changes = changes[-MAX_CHANGES - 1].at, changes[-MAX_CHANGES:]
+            start = changes[-MAX_CHANGES - 1].at
+            changes = changes[-MAX_CHANGES:]
         return State(changes, start, end)
 
 

@@ -108,9 +108,15 @@ class RunFilters(JobFilters):
             now = call.first_shard(database_now)
             start = max(min(self.to or now, now), EPOCH) - DAY
         return RunFilter(
-            statuses=statuses, origins=tuple(self.origin), reasons=tuple(self.reason), start=start, before=self.to,
-            cause=self.cause, is_unresolved=self.unresolved, in_progress=self.in_progress,
-        )  # fmt: skip
+            statuses=statuses,
+            origins=tuple(self.origin),
+            reasons=tuple(self.reason),
+            start=start,
+            before=self.to,
+            cause=self.cause,
+            is_unresolved=self.unresolved,
+            in_progress=self.in_progress,
+        )
 
 
 class RunSearchQuery(RunFilters):
@@ -173,7 +179,8 @@ class EventPage(Out):
 def runs(call: Call) -> ApiResponse:
     """GET /runs"""
     query = call.query_as(RunSearchQuery)
-    pager, job_filter = Pager(call, "runs"), query.job_filter(call.namespace)
+    pager = Pager(call, "runs")
+    job_filter = query.job_filter(call.namespace)
     after = pager.position(RunKey)
     matches, missing = recent.newest(
         call.settings.shards, job_filter, query.run_filter(call), after, pager.size
@@ -211,11 +218,13 @@ def reader(shards: ShardMap, job_filter: JobFilter) -> run_event_feed.Read:
 
 def _changes_from_feed(call: Call, after: str | None) -> tuple[list[ChangedRun], str]:
     """Return the changes after a position from the shared feed, and the next position."""
-    shards, job_filter = call.settings.shards, call.query_as(StreamQuery).job_filter(call.namespace)
+    shards = call.settings.shards
+    job_filter = call.query_as(StreamQuery).job_filter(call.namespace)
     team = JobFilter(namespace=call.namespace)
     feed = run_event_feed.feed_of(call.settings.database_url, repr(team))
     if feed.slow and job_filter != team:
-        feed, team = run_event_feed.feed_of(call.settings.database_url, repr(job_filter)), job_filter
+        feed = run_event_feed.feed_of(call.settings.database_url, repr(job_filter))
+        team = job_filter
     since = _instant(after) if after else None
     feed.renew(lambda: _complete_until(call, call.first_shard(database_now)), reader(shards, team))
     state = feed.state
@@ -271,16 +280,38 @@ def _view(change: ChangedRun) -> Json:
 
 OPERATIONS = (
     Operation(
-        "searchRuns", "GET", "/runs", runs, "Search the runs of all jobs, newest first", tag="runs",
-        query=RunSearchQuery, response=FoundPage, problems=("bad_cursor",), headers=("Link",),
+        "searchRuns",
+        "GET",
+        "/runs",
+        runs,
+        "Search the runs of all jobs, newest first",
+        tag="runs",
+        query=RunSearchQuery,
+        response=FoundPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
     ),
     Operation(
-        "readEvents", "GET", "/events", events, "List state changes of runs since `after`", tag="runs",
-        query=EventQuery, response=EventPage, problems=("bad_cursor",), waits=True,
+        "readEvents",
+        "GET",
+        "/events",
+        events,
+        "List state changes of runs since `after`",
+        tag="runs",
+        query=EventQuery,
+        response=EventPage,
+        problems=("bad_cursor",),
+        waits=True,
     ),
     Operation(
-        "followEvents", "GET", "/events/stream", follow,
-        "Stream state changes of runs as server-sent events or NDJSON", tag="runs", query=StreamQuery,
-        problems=("bad_cursor",), streams=True,
+        "followEvents",
+        "GET",
+        "/events/stream",
+        follow,
+        "Stream state changes of runs as server-sent events or NDJSON",
+        tag="runs",
+        query=StreamQuery,
+        problems=("bad_cursor",),
+        streams=True,
     ),
-)  # fmt: skip
+)

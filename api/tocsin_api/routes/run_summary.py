@@ -143,9 +143,13 @@ def summary(call: Call) -> ApiResponse:
     """GET /runs/summary"""
     query = call.query_as(SummaryQuery)
     result = groups.grouped(
-        call.settings.shards, query.job_filter(call.namespace), query.run_filter(call), query.by, _zone(query.zone),
+        call.settings.shards,
+        query.job_filter(call.namespace),
+        query.run_filter(call),
+        query.by,
+        _zone(query.zone),
         most=query.count_limit,
-    )  # fmt: skip
+    )
     incomplete = check_complete(result.missing, partial=query.partial)
     items = [_view(group, by_job="job" in query.by) for group in result.groups]
     return as_json(serialize(GroupPage, result, items=items, **incomplete))
@@ -163,10 +167,17 @@ def _zone(name: str) -> ZoneInfo:
 def _view(group: Group, *, by_job: bool) -> Json:
     top_jobs = [serialize(JobRunsOut, job, job_name=job.name, **_newest(job)) for job in group.top_jobs]
     return serialize(
-        GroupOut, group, job_name=group.top_jobs[0].name if by_job else None, jobs=group.job_count,
-        job_names=sorted(job.name for job in group.top_jobs), top_jobs=top_jobs, oldest_run_id=str(group.oldest),
-        oldest_time=group.oldest.scheduled_at, title=group.cause and cause_title(group.cause), **_newest(group),
-    )  # fmt: skip
+        GroupOut,
+        group,
+        job_name=group.top_jobs[0].name if by_job else None,
+        jobs=group.job_count,
+        job_names=sorted(job.name for job in group.top_jobs),
+        top_jobs=top_jobs,
+        oldest_run_id=str(group.oldest),
+        oldest_time=group.oldest.scheduled_at,
+        title=group.cause and cause_title(group.cause),
+        **_newest(group),
+    )
 
 
 def _newest(group: Group | JobRuns) -> dict[str, Any]:
@@ -175,11 +186,23 @@ def _newest(group: Group | JobRuns) -> dict[str, Any]:
 
 OPERATIONS = (
     Operation(
-        "summarizeRuns", "GET", "/runs/summary", summary, "Count runs by cause, job or hour", tag="runs",
-        query=SummaryQuery, response=GroupPage,
+        "summarizeRuns",
+        "GET",
+        "/runs/summary",
+        summary,
+        "Count runs by cause, job or hour",
+        tag="runs",
+        query=SummaryQuery,
+        response=GroupPage,
     ),
     Operation(
-        "countRunsByHour", "GET", "/runs/hours", hours, "Count the runs of each hour by status", tag="runs",
-        query=HoursQuery, response=RunHourPage,
+        "countRunsByHour",
+        "GET",
+        "/runs/hours",
+        hours,
+        "Count the runs of each hour by status",
+        tag="runs",
+        query=HoursQuery,
+        response=RunHourPage,
     ),
-)  # fmt: skip
+)

@@ -137,7 +137,8 @@ def key_fields(key: RunKey) -> dict[str, Any]:
 def run_view(run: Run, model: type[RunOut] = RunOut, **fields: Any) -> Json:
     """Return a run without its output; `fields` are those that only some operations return."""
     row = run.row
-    started_at, finished_at = row.started_at, row.finished_at
+    started_at = row.started_at
+    finished_at = row.finished_at
     is_backfill = row.origin == RunOrigin.BACKFILL
     lateness = duration = None
     if started_at and not is_backfill:
@@ -219,9 +220,16 @@ def _output_view(output: Output) -> Json:
 def _occurrence_view(item: Occurrence) -> Json:
     """Return a scheduled time with its outcome, without empty fields."""
     view = serialize(
-        OccurrenceOut, item, nominal_time=item.scheduled_at, run_id=item.run_id, status=item.status,
-        reason=item.reason, last_time=item.last, count=item.count, at_least=item.at_least,
-    )  # fmt: skip
+        OccurrenceOut,
+        item,
+        nominal_time=item.scheduled_at,
+        run_id=item.run_id,
+        status=item.status,
+        reason=item.reason,
+        last_time=item.last,
+        count=item.count,
+        at_least=item.at_least,
+    )
     return {key: value for key, value in view.items() if value is not None}
 
 
@@ -232,7 +240,8 @@ async def start(call: Call) -> ApiResponse:
 
 def start_run(call: Call) -> ApiResponse:
     """Start a run of the job that the path names."""
-    ref, time = call.job, call.body.nominal_time
+    ref = call.job
+    time = call.body.nominal_time
     if call.body.again and time is None:
         raise invalid(
             "#/again", "again_without_time", "there is no time to run again", "name a day or a time"
@@ -246,7 +255,8 @@ def start_run(call: Call) -> ApiResponse:
         if time is None:
             key = manual.start(conn, ref, change=change)
             return accepted(conn, call, key, excluded_now(conn, ref, key.scheduled_at))
-        at, shards = requested_time(conn, job, time, "#/nominalTime").at.astimezone(UTC), call.settings.shards
+        at = requested_time(conn, job, time, "#/nominalTime").at.astimezone(UTC)
+        shards = call.settings.shards
         key = single_time.start(conn, shards, ref, job, at, again=call.body.again, retention=call.retention)
         warnings = excluded_now(conn, ref, at) + early_run(conn, job, at)
         if change is not None:
@@ -327,7 +337,8 @@ def _task_change(call: Call, patch: dict[str, Any] | None) -> manual.TaskChange 
 
 def retry(call: Call) -> ApiResponse:
     """POST /runs/{runId}/retry"""
-    key, keeps_time = call.run, call.body.keep_time
+    key = call.run
+    keeps_time = call.body.keep_time
     change = _task_change(call, call.body.task)
 
     def work(conn: Connection) -> ApiResponse:
@@ -403,7 +414,8 @@ def occurrences(call: Call) -> ApiResponse:
     def work(conn: Connection) -> ApiResponse:
         job = jobs.get(conn, call.job, deleted=True)
         now = database_now(conn)
-        start, end = query.from_ or now - _DAY, query.to or now + _DAY
+        start = query.from_ or now - _DAY
+        end = query.to or now + _DAY
         items, truncated = store.between(conn, job, start, end, query.limit)
         return as_json(serialize(OccurrencePage, items=[*map(_occurrence_view, items)], truncated=truncated))
 
@@ -412,33 +424,81 @@ def occurrences(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "startRun", "POST", "/jobs/{job_id}/runs", start, "Start a manual run", tag="runs", status=202,
-        request=RunBody, query=WaitQuery,
-        response=RunOut, problems=("not_found", "run_exists", "run_not_final", "workflow_id_taken", *KEY_PROBLEMS),
-        headers=("Location",), idempotent=True,
-    ),
-    Operation(
-        "listRuns", "GET", "/jobs/{job_id}/runs", history, "List a job's runs, newest first", tag="runs",
-        query=RunQuery, response=RunPage, problems=("not_found", "bad_cursor"), headers=("Link",),
-    ),
-    Operation(
-        "listOccurrences", "GET", "/jobs/{job_id}/occurrences", occurrences,
-        "List past and upcoming scheduled times of a job with their outcomes", tag="runs", query=SpanQuery,
-        response=OccurrencePage, problems=("not_found",),
-    ),
-    Operation(
-        "getRun", "GET", "/runs/{run_id}", read, "Get a run with its attempts and output", tag="runs",
-        query=WaitQuery, response=RunOut, problems=("not_found", "gone"), waits=True,
-    ),
-    Operation(
-        "retryRun", "POST", "/runs/{run_id}/retry", retry, "Rerun a finished run as a new run", tag="runs",
-        status=202, request=RetryBody, response=RunOut,
-        problems=("not_found", "gone", "run_not_final", "workflow_id_taken", *KEY_PROBLEMS), headers=("Location",),
+        "startRun",
+        "POST",
+        "/jobs/{job_id}/runs",
+        start,
+        "Start a manual run",
+        tag="runs",
+        status=202,
+        request=RunBody,
+        query=WaitQuery,
+        response=RunOut,
+        problems=("not_found", "run_exists", "run_not_final", "workflow_id_taken", *KEY_PROBLEMS),
+        headers=("Location",),
         idempotent=True,
     ),
     Operation(
-        "cancelRun", "POST", "/runs/{run_id}/cancel", cancel, "Cancel a run", tag="runs", status=202,
-        request=ReasonBody, response=RunOut, problems=("not_found", "gone", "run_final", *KEY_PROBLEMS),
-        headers=("Location",), idempotent=True,
+        "listRuns",
+        "GET",
+        "/jobs/{job_id}/runs",
+        history,
+        "List a job's runs, newest first",
+        tag="runs",
+        query=RunQuery,
+        response=RunPage,
+        problems=("not_found", "bad_cursor"),
+        headers=("Link",),
     ),
-)  # fmt: skip
+    Operation(
+        "listOccurrences",
+        "GET",
+        "/jobs/{job_id}/occurrences",
+        occurrences,
+        "List past and upcoming scheduled times of a job with their outcomes",
+        tag="runs",
+        query=SpanQuery,
+        response=OccurrencePage,
+        problems=("not_found",),
+    ),
+    Operation(
+        "getRun",
+        "GET",
+        "/runs/{run_id}",
+        read,
+        "Get a run with its attempts and output",
+        tag="runs",
+        query=WaitQuery,
+        response=RunOut,
+        problems=("not_found", "gone"),
+        waits=True,
+    ),
+    Operation(
+        "retryRun",
+        "POST",
+        "/runs/{run_id}/retry",
+        retry,
+        "Rerun a finished run as a new run",
+        tag="runs",
+        status=202,
+        request=RetryBody,
+        response=RunOut,
+        problems=("not_found", "gone", "run_not_final", "workflow_id_taken", *KEY_PROBLEMS),
+        headers=("Location",),
+        idempotent=True,
+    ),
+    Operation(
+        "cancelRun",
+        "POST",
+        "/runs/{run_id}/cancel",
+        cancel,
+        "Cancel a run",
+        tag="runs",
+        status=202,
+        request=ReasonBody,
+        response=RunOut,
+        problems=("not_found", "gone", "run_final", *KEY_PROBLEMS),
+        headers=("Location",),
+        idempotent=True,
+    ),
+)

@@ -67,7 +67,14 @@ def preview(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "previewSchedule", "POST", "/schedules/preview", preview, "Preview the next times of a schedule",
-        tag="schedules", request=PreviewBody, response=PreviewOut, needs=Scope.READ,
+        "previewSchedule",
+        "POST",
+        "/schedules/preview",
+        preview,
+        "Preview the next times of a schedule",
+        tag="schedules",
+        request=PreviewBody,
+        response=PreviewOut,
+        needs=Scope.READ,
     ),
-)  # fmt: skip
+)

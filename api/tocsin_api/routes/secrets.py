@@ -87,7 +87,8 @@ class RotatedOut(Out):
 
 def put(call: Call) -> ApiResponse:
     """PUT /secrets/{secretName}"""
-    name, namespace = _name(call), call.namespace
+    name = _name(call)
+    namespace = call.namespace
     value = call.body.value.get_secret_value()
     partition = records.partition_of_secret(namespace, name)
     write = partial(records.put, keys=call.settings.secret_keys, namespace=namespace, name=name, value=value)
@@ -103,7 +104,8 @@ def index(call: Call) -> ApiResponse:
 
 def delete(call: Call) -> ApiResponse:
     """DELETE /secrets/{secretName}"""
-    name, namespace = _name(call), call.namespace
+    name = _name(call)
+    namespace = call.namespace
     if not call.query_as(ForceQuery).force:
         uses.check_unused(call.settings.shards, namespace, name)
     call.audited(
@@ -129,20 +131,52 @@ def _name(call: Call) -> str:
 
 OPERATIONS = (
     Operation(
-        "listSecrets", "GET", "/secrets", index, "List secrets, without values", tag="secrets", query=PageQuery,
-        response=SecretPage, problems=("bad_cursor",), headers=("Link",),
+        "listSecrets",
+        "GET",
+        "/secrets",
+        index,
+        "List secrets, without values",
+        tag="secrets",
+        query=PageQuery,
+        response=SecretPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
     ),
     Operation(
-        "setSecret", "PUT", "/secrets/{secret_name}", put, "Create a secret, or set its next value", tag="secrets",
-        request=SecretBody, response=SecretOut, problems=("secret_key",), needs=Scope.ADMIN, secret=True,
+        "setSecret",
+        "PUT",
+        "/secrets/{secret_name}",
+        put,
+        "Create a secret, or set its next value",
+        tag="secrets",
+        request=SecretBody,
+        response=SecretOut,
+        problems=("secret_key",),
+        needs=Scope.ADMIN,
+        secret=True,
     ),
     Operation(
-        "deleteSecret", "DELETE", "/secrets/{secret_name}", delete, "Delete a secret", tag="secrets", status=204,
-        query=ForceQuery, problems=("not_found", "secret_in_use"), needs=Scope.ADMIN,
+        "deleteSecret",
+        "DELETE",
+        "/secrets/{secret_name}",
+        delete,
+        "Delete a secret",
+        tag="secrets",
+        status=204,
+        query=ForceQuery,
+        problems=("not_found", "secret_in_use"),
+        needs=Scope.ADMIN,
     ),
     Operation(
-        "rotateSecrets", "POST", "/secrets/rotate", rotate,
-        "Re-encrypt all secrets with the operator's current key", tag="secrets", request=EmptyBody,
-        response=RotatedOut, problems=("secret_key",), needs=Scope.CLUSTER,
+        "rotateSecrets",
+        "POST",
+        "/secrets/rotate",
+        rotate,
+        "Re-encrypt all secrets with the operator's current key",
+        tag="secrets",
+        request=EmptyBody,
+        response=RotatedOut,
+        problems=("secret_key",),
+        needs=Scope.CLUSTER,
     ),
-)  # fmt: skip
+)

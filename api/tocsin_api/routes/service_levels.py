@@ -151,21 +151,42 @@ def _level_view(row: Any) -> Json:
 
 def _breach_view(row: Any) -> Json:
     return serialize(
-        BreachOut, row, job_id=format_job_id(row.job_id), job_name=row.name,
-        run_id=run_id(row.job_id, row.scheduled_at), nominal_time=row.scheduled_at, last_time=row.last_at,
-        count=row._mapping["count"], deadline=row.deadline_at, detected_at=row.created_at,
-    )  # fmt: skip
+        BreachOut,
+        row,
+        job_id=format_job_id(row.job_id),
+        job_name=row.name,
+        run_id=run_id(row.job_id, row.scheduled_at),
+        nominal_time=row.scheduled_at,
+        last_time=row.last_at,
+        count=row._mapping["count"],
+        deadline=row.deadline_at,
+        detected_at=row.created_at,
+    )
 
 
 OPERATIONS = (
     Operation(
-        "listServiceLevels", "GET", "/service-levels", levels, "Count kept and missed service levels by job",
-        tag="schedules", query=LevelQuery, response=LevelPage, problems=("bad_cursor", "not_found"),
+        "listServiceLevels",
+        "GET",
+        "/service-levels",
+        levels,
+        "Count kept and missed service levels by job",
+        tag="schedules",
+        query=LevelQuery,
+        response=LevelPage,
+        problems=("bad_cursor", "not_found"),
         headers=("Link",),
     ),
     Operation(
-        "listBreaches", "GET", "/breaches", breaches, "List scheduled times that missed a service level",
-        tag="schedules", query=BreachQuery, response=BreachPage, problems=("bad_cursor", "not_found"),
+        "listBreaches",
+        "GET",
+        "/breaches",
+        breaches,
+        "List scheduled times that missed a service level",
+        tag="schedules",
+        query=BreachQuery,
+        response=BreachPage,
+        problems=("bad_cursor", "not_found"),
         headers=("Link",),
     ),
-)  # fmt: skip
+)

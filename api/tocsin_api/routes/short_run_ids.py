@@ -50,7 +50,13 @@ def resolve(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "resolveRunId", "GET", "/runs/resolve", resolve, "Find the full ID of a run by its short ID", tag="runs",
-        query=ShortIdQuery, response=RunIdsOut,
+        "resolveRunId",
+        "GET",
+        "/runs/resolve",
+        resolve,
+        "Find the full ID of a run by its short ID",
+        tag="runs",
+        query=ShortIdQuery,
+        response=RunIdsOut,
     ),
-)  # fmt: skip
+)

@@ -56,9 +56,17 @@ def _lacking(missing: str) -> Problem:
 
 OPERATIONS = (
     Operation(
-        "startRunNow", "POST", "/runs/{run_id}/start-now", start_now,
-        "Start a run that waits for its backoff or its upstream jobs", tag="runs", status=202, request=ReasonBody,
-        response=RunOut, problems=("not_found", "gone", "cannot_start_now", *KEY_PROBLEMS), headers=("Location",),
+        "startRunNow",
+        "POST",
+        "/runs/{run_id}/start-now",
+        start_now,
+        "Start a run that waits for its backoff or its upstream jobs",
+        tag="runs",
+        status=202,
+        request=ReasonBody,
+        response=RunOut,
+        problems=("not_found", "gone", "cannot_start_now", *KEY_PROBLEMS),
+        headers=("Location",),
         idempotent=True,
     ),
-)  # fmt: skip
+)

@@ -87,7 +87,8 @@ async def store(call: Call) -> ApiResponse:
 
 
 def _read(call: Call, body: TaskReportBody) -> TaskReport | None:
-    key, token = parse_run_id(body.run_id), read_callback_token(body.token)
+    key = parse_run_id(body.run_id)
+    token = read_callback_token(body.token)
     if key is None or token is None:
         return None
     if body.outcome is not None:  # without a mask, because a Celery task gets no secrets
@@ -116,13 +117,26 @@ def note_probe(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "reportTasks", "POST", "/task-reports", store,
-        "Report the states and outcomes of Celery tasks, with their callback tokens", tag="runs",
-        request=TaskReportsBody, response=VerdictsOut, needs=Scope.PUBLIC,
+        "reportTasks",
+        "POST",
+        "/task-reports",
+        store,
+        "Report the states and outcomes of Celery tasks, with their callback tokens",
+        tag="runs",
+        request=TaskReportsBody,
+        response=VerdictsOut,
+        needs=Scope.PUBLIC,
     ),
     Operation(
-        "reportProbe", "POST", "/runs/{run_id}/probe", note_probe,
-        "Report that the probe for a Celery task has passed its queue", tag="runs", status=204,
-        request=CompletionBody, problems=("bad_token", "not_found"), token=True,
+        "reportProbe",
+        "POST",
+        "/runs/{run_id}/probe",
+        note_probe,
+        "Report that the probe for a Celery task has passed its queue",
+        tag="runs",
+        status=204,
+        request=CompletionBody,
+        problems=("bad_token", "not_found"),
+        token=True,
     ),
-)  # fmt: skip
+)

@@ -108,7 +108,14 @@ def index(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "listTeams", "GET", "/teams", index, "List teams with their failed, stuck and delayed work", tag="server",
-        query=TeamsQuery, response=TeamPage, needs=Scope.ALL_TEAMS,
+        "listTeams",
+        "GET",
+        "/teams",
+        index,
+        "List teams with their failed, stuck and delayed work",
+        tag="server",
+        query=TeamsQuery,
+        response=TeamPage,
+        needs=Scope.ALL_TEAMS,
     ),
-)  # fmt: skip
+)

@@ -91,7 +91,8 @@ class WaitingRunPage(Out):
 
 def index(call: Call) -> ApiResponse:
     """GET /runs/waiting"""
-    query, pager = call.query_as(WaitingRunQuery), Pager(call, "waiting")
+    query = call.query_as(WaitingRunQuery)
+    pager = Pager(call, "waiting")
     if not_due := [cause for cause in query.cause if cause not in WAIT_TITLES]:
         detail = f"runs with the cause {not_due[0].value!r} are not due, so this list omits them"
         raise invalid("?cause", "cause_not_due", detail, "list the runs with the status `scheduled`")

@@ -92,7 +92,8 @@ class _Group:
 
 def index(call: Call) -> ApiResponse:
     """GET /waits"""
-    query, shards = call.query_as(WaitsQuery), call.settings.shards
+    query = call.query_as(WaitsQuery)
+    shards = call.settings.shards
     job_filter = JobFilter(namespace=call.namespace, owner=query.owner)
     before = call.first_shard(database_now) - PATIENCE
     result = waiting_search.search(shards, job_filter, limit=MAX_COUNTED_RUNS)
@@ -106,7 +107,8 @@ def index(call: Call) -> ApiResponse:
         if _is_overdue(run, cause, before):
             group.overdue.append(run)
     overdue_groups = [group for group in groups.values() if group.overdue]
-    items, count = [], sum(len(group.overdue) for group in overdue_groups)
+    items = []
+    count = sum(len(group.overdue) for group in overdue_groups)
     for group in sorted(overdue_groups, key=lambda group: group.oldest.scheduled_at)[:MAX_CAUSES]:
         if view := _view(call, group):
             items.append(view)
@@ -154,7 +156,13 @@ def _view(call: Call, group: _Group) -> Json | None:
 
 OPERATIONS = (
     Operation(
-        "listWaits", "GET", "/waits", index, "List overdue runs by what they wait for", tag="runs",
-        query=WaitsQuery, response=WaitPage,
+        "listWaits",
+        "GET",
+        "/waits",
+        index,
+        "List overdue runs by what they wait for",
+        tag="runs",
+        query=WaitsQuery,
+        response=WaitPage,
     ),
-)  # fmt: skip
+)

@@ -104,9 +104,12 @@ def _view(row: Any) -> Json:
     pools = {parse_queue(queue)[1].partition("@")[0] for queue in row.queues or ()}
     holders = sorted(read_slot_holders([row.slot_holders]), key=lambda holder: -holder.slots)
     return serialize(
-        WorkerOut, row, pools=sorted(pools), teams=row.teams or [],
+        WorkerOut,
+        row,
+        pools=sorted(pools),
+        teams=row.teams or [],
         slot_holders=[serialize(SlotHolderOut, holder) for holder in holders[:MAX_SLOT_HOLDERS]],
-    )  # fmt: skip
+    )
 
 
 def list_nodes(call: Call) -> ApiResponse:
@@ -148,14 +151,35 @@ def put_duty(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "listWorkers", "GET", "/workers", index, "List workers", tag="server", response=WorkerPage,
+        "listWorkers",
+        "GET",
+        "/workers",
+        index,
+        "List workers",
+        tag="server",
+        response=WorkerPage,
         needs=Scope.CLUSTER,
     ),
     Operation(
-        "listNodes", "GET", "/nodes", list_nodes, "List nodes", tag="server", response=NodePage, needs=Scope.CLUSTER,
+        "listNodes",
+        "GET",
+        "/nodes",
+        list_nodes,
+        "List nodes",
+        tag="server",
+        response=NodePage,
+        needs=Scope.CLUSTER,
     ),
     Operation(
-        "setDuty", "PUT", "/workers/{worker_id}/duty", put_duty, "Cordon, drain or uncordon a worker",
-        tag="server", request=DutyBody, response=WorkerOut, problems=("not_found",), needs=Scope.CLUSTER,
+        "setDuty",
+        "PUT",
+        "/workers/{worker_id}/duty",
+        put_duty,
+        "Cordon, drain or uncordon a worker",
+        tag="server",
+        request=DutyBody,
+        response=WorkerOut,
+        problems=("not_found",),
+        needs=Scope.CLUSTER,
     ),
-)  # fmt: skip
+)

@@ -16,7 +16,8 @@ class AppSchedule(MutableMapping[str, Any]):
     def __init__(self, app: Any) -> None:
         if app.conf.beat_schedule is None:
             app.conf.beat_schedule = {}
-        self._app, self._fields = app, app.conf.beat_schedule
+        self._app = app
+        self._fields = app.conf.beat_schedule
 
     def __getitem__(self, name: str) -> Any:
         return _StoredEntry(name, self._fields[name], self._app)

@@ -112,7 +112,8 @@ class Comparison:
             plain = ScheduleEntry(schedule=entry.schedule, app=self.app)
             self._at_clock_changes[key] = []
             for change in _clock_changes(key[1], self.now):
-                begin, is_near = change - _AROUND, (change + _AROUND - _TOLERANCE).__gt__
+                begin = change - _AROUND
+                is_near = (change + _AROUND - _TOLERANCE).__gt__
                 with _simulated(plain, begin, begin) as times:
                     celery = list(takewhile(is_near, times))
                 tocsin = list(takewhile(is_near, _times_after(schedule, begin)))
@@ -124,8 +125,10 @@ class Comparison:
 @contextmanager
 def _simulated(entry: Any, begin: datetime, last_run_at: datetime) -> Iterator[Iterator[datetime]]:
     """Yield the times at which celery beat would send the entry if it ran from `begin`."""
-    schedule, now = entry.schedule, begin.astimezone(UTC)
-    zone, nowfun = schedule.now().tzinfo, schedule.nowfun
+    schedule = entry.schedule
+    now = begin.astimezone(UTC)
+    zone = schedule.now().tzinfo
+    nowfun = schedule.nowfun
 
     def times() -> Iterator[datetime]:
         nonlocal now
@@ -163,7 +166,8 @@ def _times_after(schedule: schedules.Schedule, after: datetime) -> Iterator[date
 @cache
 def _clock_changes(zone: str, now: datetime) -> list[datetime]:
     """Return the first full hour after each change of the zone's offset within a year."""
-    first, info = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0), ZoneInfo(zone)
+    first = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    info = ZoneInfo(zone)
     hours = (first + number * _HOUR for number in range(1, 366 * 24))
     return [
         at for at in hours if at.astimezone(info).utcoffset() != (at - _HOUR).astimezone(info).utcoffset()

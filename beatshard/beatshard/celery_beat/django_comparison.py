@@ -37,7 +37,8 @@ def of_rows(comparison: Comparison) -> list[ComparedEntry]:
     """
     project = Project.of_app(comparison.app, comparison.zone)
     rows = {row.name: row for row in django_rows.read([]).values()}
-    results, models = [], {}
+    results = []
+    models = {}
     for name, entry in django_entries.entries_of(comparison.app).items():
         try:
             model, changed = django_entries.row_of(comparison.app, name, entry)
@@ -68,7 +69,8 @@ def _row_of(model: Any) -> Row:
 
 
 def _of_row(comparison: Comparison, project: Project, row: Row, model: Any) -> ComparedEntry:
-    job, refused = None, []
+    job = None
+    refused = []
     try:
         expires = project.times.instant(row.expires)
         if not (row.once and row.total_run_count) and (expires is None or expires > comparison.now):

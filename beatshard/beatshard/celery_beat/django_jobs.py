@@ -138,7 +138,8 @@ def _json(text: str, field: str, kind: type, example: str) -> Any:
 def schedule_of(row: Row, project: Project, now: datetime) -> dict[str, Any]:
     """Return the schedule of a row as from `now`. Raises RowError."""
     times = project.times
-    clocked, expires = times.instant(row.clocked__clocked_time), times.instant(row.expires)
+    clocked = times.instant(row.clocked__clocked_time)
+    expires = times.instant(row.expires)
     end = None if expires is None else expires - _MICROSECOND
     if row.interval_id is not None:
         schedule = _interval(row, times, now)
@@ -196,7 +197,8 @@ def _interval(row: Row, times: RowTimes, now: datetime) -> dict[str, Any]:
         raise RowError(f"the task runs every {period.total_seconds():g} s; choose 1 second or more")
     if period > MAX_EVERY:
         raise RowError(f"the interval is longer than {MAX_EVERY.days} days; use a crontab")
-    last, start = last_run(row, times), times.instant(row.start_time)
+    last = last_run(row, times)
+    start = times.instant(row.start_time)
     every = {"everySec": period.total_seconds()}
     if start is not None and (last is None or last < start):
         return {**every, "anchor": start, "start": start}
@@ -207,7 +209,8 @@ def _interval(row: Row, times: RowTimes, now: datetime) -> dict[str, Any]:
 
 def _crontab(row: Row, project: Project, now: datetime) -> dict[str, Any]:
     schedule = {"cron": _cron(_cron_fields(row)), "timeZone": _zone(row, project), "dayMatch": "all"}
-    last, start = last_run(row, project.times), project.times.instant(row.start_time)
+    last = last_run(row, project.times)
+    start = project.times.instant(row.start_time)
     last = last or _waiting_since(row, project.times, now)
     # A start in the past alone makes nothing overdue: it may be older than the task.
     begins = [start] if start is not None and (start > now or last is not None) else []

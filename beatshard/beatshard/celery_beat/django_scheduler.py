@@ -126,8 +126,12 @@ class DjangoScheduler(Scheduler):
         if first or result.created or result.changed or result.removed:
             log.info(
                 "django_tasks_copied app=%s created=%d changed=%d removed=%d kept=%d",
-                copier.project.app, result.created, result.changed, result.removed, result.kept,
-            )  # fmt: skip
+                copier.project.app,
+                result.created,
+                result.changed,
+                result.removed,
+                result.kept,
+            )
 
     def _new_copier(self) -> Any:
         try:  # the models need a configured project
@@ -145,7 +149,8 @@ class DjangoScheduler(Scheduler):
         """Write the app's entries at the start, and later those that it or an ended newer beat has changed."""
         from beatshard.celery_beat.django_entries import entries_of, install, remove
 
-        entries, names = copies_of(self.app.conf.beat_schedule or {}), entries_of(self.app).keys()
+        entries = copies_of(self.app.conf.beat_schedule or {})
+        names = entries_of(self.app).keys()
         overwritten = self._takeover.written if self._takeover else {}
         earlier = self._entries
         unchanged = (
@@ -162,8 +167,10 @@ class DjangoScheduler(Scheduler):
     def _wait_until_sent(self) -> None:
         from beatshard.celery_beat.django_state import has_unsent
 
-        settings, name = self._settings, self.app.main or "celery"
-        until, deadline = clock.now(), monotonic() + _END
+        settings = self._settings
+        name = self.app.main or "celery"
+        until = clock.now()
+        deadline = monotonic() + _END
         while has_unsent(settings.shards, settings.namespace, name, until):
             if monotonic() > deadline:
                 log.warning("django_tasks_unsent: the next beat of tocsin sends them")

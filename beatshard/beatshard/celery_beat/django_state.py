@@ -94,10 +94,17 @@ def read(shards: ShardMap, namespace: str, app: str) -> dict[int, JobState]:
         pk = row.name.removeprefix(ROW_JOB)
         if pk.isdecimal():
             states[int(pk)] = JobState(
-                pk=int(pk), job_id=row.job_id, spec=row.spec, row=row.row, paused=row.paused,
-                pause_reason=row.pause_reason, once=bool(row.once), next_at=row.scheduled_at,
-                rhythm=(row.cron, row.zone) if row.cron else row.every, only_run=row.only_run,
-            )  # fmt: skip
+                pk=int(pk),
+                job_id=row.job_id,
+                spec=row.spec,
+                row=row.row,
+                paused=row.paused,
+                pause_reason=row.pause_reason,
+                once=bool(row.once),
+                next_at=row.scheduled_at,
+                rhythm=(row.cron, row.zone) if row.cron else row.every,
+                only_run=row.only_run,
+            )
     return states
 
 

@@ -117,7 +117,8 @@ class Copier:
             created = self._create_all([row for pk, row in rows.items() if pk not in states], now)
             result = SyncResult(created=len(created))
             for pk in sorted((rows.keys() | states.keys()) - created):
-                row, state = rows.get(pk), states.get(pk)
+                row = rows.get(pk)
+                state = states.get(pk)
                 try:
                     self._copy(pk, row, state, now, result)
                 except ROW_ERRORS as error:
@@ -134,7 +135,8 @@ class Copier:
 
     def _write_back(self, rows: Mapping[int, Row], states: Mapping[int, JobState]) -> None:
         """Write the newest run of each job, and the number of runs, into its row."""
-        times, due = self.project.times, {}
+        times = self.project.times
+        due = {}
         for pk, state in states.items():
             row = rows.get(pk)
             if row is None or not row.enabled or row.once or self._counted.get(pk, pk) == state.next_at:
@@ -152,7 +154,9 @@ class Copier:
 
     def _create_all(self, rows: Sequence[Row], now: Callable[[], datetime]) -> set[int]:
         """Create the jobs of new rows in batches, and return the keys of those rows; `_copy` handles the others."""
-        since, documents, keys = now(), [], {}
+        since = now()
+        documents = []
+        keys = {}
         for row in rows:
             is_ordinary = (
                 row.enabled and row.pk not in self._refused and job_of_entry(row.name) not in self._earlier
@@ -327,7 +331,8 @@ def _paused_by_beat(reason: str | None) -> bool:
 
 def _continued(document: JobDocument, earlier: Job) -> JobDocument:
     """Return a job that keeps the interval and the pending time that the entry had under beatshard.Scheduler."""
-    schedule, before = document.document()["schedule"], earlier.document["schedule"] or {}
+    schedule = document.document()["schedule"]
+    before = earlier.document["schedule"] or {}
     if "at" in schedule or any(schedule.get(kind) != before.get(kind) for kind in ("everySec", "cron")):
         return document
     kept = {"anchor": before["anchor"]} if "anchor" in before else {}

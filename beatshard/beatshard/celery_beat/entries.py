@@ -75,7 +75,8 @@ def jobs_of(
     entries: Mapping[str, Any], *, app: str, zone: str, now: datetime
 ) -> tuple[list[JobDocument], list[str]]:
     """Return the jobs of the entries, and an error for each entry that cannot be one."""
-    documents, errors = [], []
+    documents = []
+    errors = []
     for name, entry in entries.items():
         try:
             documents.append(job(name, entry, app=app, zone=zone, now=now))
@@ -128,7 +129,8 @@ def document(name: str, entry: Mapping[str, Any], *, app: str, zone: str, now: d
 
 def message_of(name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Return arguments and options as far as JSON can hold them, and `appEntry` if it cannot hold all."""
-    args, kwargs = entry.get("args") or (), entry.get("kwargs") or {}
+    args = entry.get("args") or ()
+    kwargs = entry.get("kwargs") or {}
     options = {key: value for key, value in (entry.get("options") or {}).items() if value is not None}
     if not isinstance(args, (list, tuple)) or not isinstance(kwargs, Mapping):
         raise EntryError(name, "args or kwargs have the wrong type", "use a list and a mapping")
@@ -142,7 +144,8 @@ def message_of(name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     for option, field in SENDING_OPTIONS.items():
         value = options.pop(option, None)
         if isinstance(value, (Queue, Exchange)):
-            whole, value = False, value.name
+            whole = False
+            value = value.name
         shown |= {field: value} if value not in (None, "") else {}
     headers = options.pop("headers", {})
     shown |= {"headers": _json(headers)} if headers else {}

@@ -44,7 +44,8 @@ _IN_SETTINGS = (
 
 def from_beat(app: Any) -> list[ImportedEntry]:
     """Return the entries of the app's `beat_schedule`. Raises StoreError."""
-    zone, now = _zone(app), clock.now()
+    zone = _zone(app)
+    now = clock.now()
     return [
         _of_entry(name, entry, zone, now, cron_deadline(app))
         for name, entry in entries.entries_of(app).items()
@@ -53,7 +54,9 @@ def from_beat(app: Any) -> list[ImportedEntry]:
 
 def from_redbeat(app: Any) -> list[ImportedEntry]:
     """Return the entries of RedBeat. Raises StoreError."""
-    zone, now, own = _zone(app), clock.now(), _own(app)
+    zone = _zone(app)
+    now = clock.now()
+    own = _own(app)
     return [
         ImportedEntry(entry=name, result=Result.SKIPPED, detail=_IN_SETTINGS)
         if name in own
@@ -83,7 +86,8 @@ def from_django(app: Any) -> list[ImportedEntry]:
     from beatshard.celery_beat.django_jobs import Project
 
     project = Project.of_app(app, _zone(app))
-    now, own = clock.now(), _own(app)
+    now = clock.now()
+    own = _own(app)
     return [
         ImportedEntry(entry=row.name, result=Result.SKIPPED, detail=_IN_SETTINGS)
         if row.name in own
@@ -149,7 +153,8 @@ def _of_row(row: Any, project: Any, now: datetime) -> ImportedEntry:
         document = job_of_row(row, project, now).document()
     except RowError as error:
         return ImportedEntry(entry=row.name, result=Result.REFUSED, detail=str(error))
-    schedule, start = document["schedule"], project.times.instant(row.start_time)
+    schedule = document["schedule"]
+    start = project.times.instant(row.start_time)
     if start is None or start <= now:
         schedule["start"] = None  # the last run: a file begins when it is applied
     changes = [f"runs once, at {schedule['at']}: apply it before"] if row.once else []

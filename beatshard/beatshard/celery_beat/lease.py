@@ -32,7 +32,9 @@ class Lease:
     """Claim of one beat on the lease of an app. Used by one thread."""
 
     def __init__(self, url: str, app: str, seconds: float) -> None:
-        self._url, self._app, self._seconds = url, app, seconds
+        self._url = url
+        self._app = app
+        self._seconds = seconds
         self._conn: Connection | None = None
         self._released = threading.Event()
         self._busy_since: float | None = None
@@ -75,7 +77,8 @@ class Lease:
     def release(self) -> None:
         """Give up the lease, if it is held."""
         self._released.set()
-        conn, self._conn = self._conn, None
+        conn = self._conn
+        self._conn = None
         if conn is not None:
             conn.close()
 

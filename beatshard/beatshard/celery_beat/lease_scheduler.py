@@ -83,7 +83,8 @@ class LeaseScheduler(Scheduler):
 
     def _synchronize(self) -> None:
         """Load the class and prepare the lease, before the node starts. Raises BeatError."""
-        settings, app = self._settings, self.app.main or "celery"
+        settings = self._settings
+        app = self.app.main or "celery"
         name = settings.beat_scheduler or self.app.conf.beat_scheduler
         fix = "set TOCSIN_BEAT_SCHEDULER to the class that you passed to celery beat with -S"
         try:
@@ -175,7 +176,8 @@ class LeaseScheduler(Scheduler):
                 log.exception("beat_init_call_failed error=%r", error)
 
     def _deactivate(self) -> None:
-        active, self._active = self._active, None
+        active = self._active
+        self._active = None
         try:
             if active is not None:
                 active.close()

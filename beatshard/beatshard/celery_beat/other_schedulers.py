@@ -46,15 +46,19 @@ def _warn(app: Any, app_name: str, django: bool) -> None:
             if not django and is_django_scheduler(scheduler):
                 log.warning(
                     "other_scheduler_ignored scheduler=%s: the tasks in the table run, but the code of this class "
-                    "does not; %s", scheduler, remedy,
-                )  # fmt: skip
+                    "does not; %s",
+                    scheduler,
+                    remedy,
+                )
                 continue
         count = _count(app, scheduler)
         if count != 0:
             log.warning(
                 "other_scheduler_ignored scheduler=%s entries=%s: its entries do not run; %s",
-                scheduler, "unknown" if count is None else count, remedy,
-            )  # fmt: skip
+                scheduler,
+                "unknown" if count is None else count,
+                remedy,
+            )
 
 
 def scheduler_class(name: Any) -> Any:

@@ -56,7 +56,8 @@ class Roster:
     """Registration of one beat. Its methods raise ShardUnavailableError and SQLAlchemyError."""
 
     def __init__(self, shard: Shard, namespace: str, app: str, role: BrokerRole | None = None) -> None:
-        self._shard, self._broker = shard, role and role.broker
+        self._shard = shard
+        self._broker = role and role.broker
         self._identity = {"id": role.beat_id if role else uuid4(), "namespace": namespace, "app": app}
         self.started_at: datetime | None = None
         self.written: dict[

@@ -127,7 +127,8 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._log_configuration()
 
     def _join_roster(self) -> None:
-        settings, role = self._settings, self._broker_role
+        settings = self._settings
+        role = self._broker_role
         role.leads = False  # until the node has read the roster with this beat in it
         self._roster = Roster(settings.shards.shards[0], settings.namespace, self.app.main or "celery", role)
         self._roster.renew()
@@ -179,7 +180,8 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._leave_roster()
 
     def _leave_roster(self) -> None:
-        roster, self._roster = self._roster, None
+        roster = self._roster
+        self._roster = None
         if roster is not None:
             with suppress(TocsinError, SQLAlchemyError):  # the registration expires
                 roster.leave()
@@ -193,13 +195,15 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         self._takeover = None
 
     def _stop_node(self) -> None:
-        node, self._node = self._node, None
+        node = self._node
+        self._node = None
         if node is not None and self._thread is not None:
             node.stop()
             self._thread.join(_STOP_TIMEOUT)
 
     def _stop_sender(self) -> None:
-        sender, self._sender = self._sender, None
+        sender = self._sender
+        self._sender = None
         if sender is not None:
             sender.stop(_STOP_TIMEOUT)
 
@@ -214,11 +218,13 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
 
     def _synchronize(self) -> None:
         self._synchronize_at = monotonic() + RELOAD
-        entries, is_running = copies_of(entries_of(self.app)), self._node is not None
+        entries = copies_of(entries_of(self.app))
+        is_running = self._node is not None
         if entries == self._entries and not self._takeover:
             return
         name = self.app.main or "celery"
-        zone, now = zone_of(self.app), clock.now()
+        zone = zone_of(self.app)
+        now = clock.now()
         documents, refused = jobs_of(entries, app=name, zone=zone, now=now)
         if refused and self._settings.beat_strict:
             raise BeatError("\n".join(refused))
@@ -236,13 +242,19 @@ class Scheduler(CeleryScheduler):  # type: ignore[misc]
         for line in refused:
             if line not in self._refused:
                 log.error("beat_entry_refused: %s", line)
-        self._entries, self._refused = entries if is_running else None, refused
+        self._entries = entries if is_running else None
+        self._refused = refused
         if not is_running or result.created or result.changed or result.removed:
             log.info(
                 "beat_schedule_synchronized app=%s created=%d changed=%d removed=%d kept=%d refused=%d "
                 "formerly=beat_schedule_brought_in",
-                name, result.created, result.changed, result.removed, result.kept, len(refused),
-            )  # fmt: skip
+                name,
+                result.created,
+                result.changed,
+                result.removed,
+                result.kept,
+                len(refused),
+            )
 
 
 def copies_of(entries: Mapping[str, Any]) -> dict[str, Any]:

@@ -49,7 +49,8 @@ def plan(app: Any, scheduler: str) -> Plan:
     is_default = scheduler == "celery.beat:PersistentScheduler" or module.startswith("beatshard.")
     is_django = is_django_scheduler(scheduler) or (is_default and has_django_tasks())
     comparison = Comparison(app=app, zone=zone, now=clock.now().replace(microsecond=0))
-    obstacles, notes = [], []
+    obstacles = []
+    notes = []
     if not is_default and module not in _KNOWN:
         obstacles.append(f"the code of {scheduler} is not compared, and runs only if you {USE_LEASE}")
     try:

@@ -261,7 +261,8 @@ def _merged(stored: dict[str, Any], document: JobDocument) -> dict[str, Any]:
     """Return the new document with the values that a restart must not change."""
     new = document.document()
     new["paused"] = stored["paused"]
-    old_schedule, schedule = stored["schedule"] or {}, new["schedule"] or {}
+    old_schedule = stored["schedule"] or {}
+    schedule = new["schedule"] or {}
     if "everySec" in schedule and schedule["everySec"] == old_schedule.get("everySec"):
         schedule["anchor"] = old_schedule["anchor"]
     return new

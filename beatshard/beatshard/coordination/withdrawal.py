@@ -35,20 +35,24 @@ class Withdrawal:
         Raises CoordinationError.
         """
         if can_publish:
-            self.outside, self._disconnected_since, self._reported = False, None, None
+            self.outside = False
+            self._disconnected_since = None
+            self._reported = None
             return True
         if self._disconnected_since is None:
             self._disconnected_since = now
         disconnected = now - self._disconnected_since
         if self.outside:
             if now >= self._check_at:
-                self.outside, self._check_at = coordinator.has_members(), now + ASK
+                self.outside = coordinator.has_members()
+                self._check_at = now + ASK
         elif disconnected >= GRACE * leave_factor(coordinator.members(), coordinator.node_id):
             log.warning(
                 "beat_withdraws seconds_without_broker=%.0f: other nodes take its partitions", disconnected
             )
             coordinator.close()
-            self.outside, self._check_at = True, now + ASK
+            self.outside = True
+            self._check_at = now + ASK
             return False
         if disconnected >= GRACE:  # on a busy machine, the first connection takes seconds
             self._report(coordinator)

@@ -121,7 +121,8 @@ class ZooKeeperCoordinator(HeldPartitions):
             session.stop()
 
     def close(self) -> None:
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         self._clear()
         if session is not None:
             session.stop()

@@ -87,13 +87,16 @@ def parse(message: bytes, default_team: str) -> ParkedTask | Revocation:
 
 
 def _parked_task(envelope: dict[str, Any], message: bytes, default_team: str) -> ParkedTask:
-    headers, team = envelope["headers"], envelope["team"] or default_team
-    task_id, sequence = headers["id"], int(envelope["sequence"])
+    headers = envelope["headers"]
+    team = envelope["team"] or default_team
+    task_id = headers["id"]
+    sequence = int(envelope["sequence"])
     if not _is_task_id(task_id) or not 0 <= sequence < 2**63:
         raise EnvelopeError("its task ID or sequence is not valid")
     if not _TEAM.fullmatch(team):
         raise EnvelopeError(f"{storable(team)!r} is not a valid team; correct `team` in tocsin_track.delay")
-    stamps, retries = [storable(stamp) for stamp in envelope["stamps"]], headers.get("retries")
+    stamps = [storable(stamp) for stamp in envelope["stamps"]]
+    retries = headers.get("retries")
     return ParkedTask(
         partition=partition_of_task(task_id),
         task_id=task_id,

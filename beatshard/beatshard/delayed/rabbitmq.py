@@ -165,7 +165,8 @@ class RabbitBroker(Broker):
 
     def _publish_together(self, messages: Mapping[int, TaskMessage]) -> Iterator[tuple[int, Refusal | None]]:
         """Yield the outcome of each message. After a channel error, it is that of all unconfirmed messages."""
-        writer, failure = self._writer, None
+        writer = self._writer
+        failure = None
         try:
             for key, message in messages.items():
                 try:
@@ -221,11 +222,16 @@ def _further_keys(message: TaskMessage) -> str:
 
 def _kind_of(message: TaskMessage) -> tuple[object, ...]:
     """Return all that RabbitMQ checks before it routes a message. Topic permissions apply to the routing key."""
-    properties, size = message.properties, len(message.body)
+    properties = message.properties
+    size = len(message.body)
     return (
-        message.exchange, message.routing_key if message.exchange else "", _further_keys(message),
-        str(properties.get("user_id")), properties.get("reply_to") == "amq.rabbitmq.reply-to", max(size, _LARGE_BODY),
-    )  # fmt: skip
+        message.exchange,
+        message.routing_key if message.exchange else "",
+        _further_keys(message),
+        str(properties.get("user_id")),
+        properties.get("reply_to") == "amq.rabbitmq.reply-to",
+        max(size, _LARGE_BODY),
+    )
 
 
 def _raise_cancelled(consumer_tag: str) -> None:

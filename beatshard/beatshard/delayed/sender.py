@@ -61,9 +61,11 @@ class Sender(DelayedTaskService):
         rate = self._settings.delayed_rate * (BUSY_SHARE if self._publisher.backlog > BUSY_BACKLOG else 1)
         self._record()
         excluded = self._store_revocations(broker) | self._unrecorded_by_shard().keys()
-        pause, count = self.interval, 0
+        pause = self.interval
+        count = 0
         for loop in self._loops:
-            shard, item = loop.shard, f"shard {loop.shard.name}"
+            shard = loop.shard
+            item = f"shard {loop.shard.name}"
             if loop.down or shard in excluded:
                 continue
             seconds = self.attempt(item, self._seconds_until_next, shard)
@@ -127,7 +129,8 @@ class Sender(DelayedTaskService):
         return by_shard
 
     def _record(self) -> None:
-        by_shard, self._unrecorded = self._unrecorded_by_shard(), []
+        by_shard = self._unrecorded_by_shard()
+        self._unrecorded = []
         for shard, deliveries in by_shard.items():
             if shard not in self.reachable or not self.attempt(
                 f"shard {shard.name}", self._write, shard, deliveries

@@ -37,7 +37,9 @@ class DelayedTaskService(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], coordinator: Coordinator, role: BrokerRole) -> None:
         super().__init__(self.name, KEY_LOOKUPS)
-        self._loops, self._coordinator, self._settings = loops, coordinator, role.settings
+        self._loops = loops
+        self._coordinator = coordinator
+        self._settings = role.settings
         self._role = role
         self._failures = Backoff(first=self.interval, longest=MAX_PAUSE)
         self._urls = in_turn(role.settings.broker_urls)
@@ -96,7 +98,8 @@ class DelayedTaskService(PeriodicService):
             raise
 
     def _disconnect(self) -> None:
-        broker, self._broker = self._broker, None
+        broker = self._broker
+        self._broker = None
         if broker is not None:
             with suppress(Exception):
                 broker.connection.collect()  # a blocked or silent broker would not respond to an orderly close

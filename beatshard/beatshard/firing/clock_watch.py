@@ -32,14 +32,14 @@ class ClockWatch:
         before = monotonic()
         ((database_time,),) = conn.execute("SELECT extract(epoch FROM clock_timestamp())::float8").fetchall()
         after = monotonic()
-        lowest, highest = database_time - after, database_time - before
+        lowest = database_time - after
+        highest = database_time - before
         self.ahead = database_time - wall((before + after) / 2).timestamp()
         # Lower bounds, so that a slow answer is not taken for a jump.
-        ahead, back = (
-            lowest - self._highest,
-            self._lowest - highest,
-        )
-        self._lowest, self._highest = lowest, highest
+        ahead = lowest - self._highest
+        back = self._lowest - highest
+        self._lowest = lowest
+        self._highest = highest
         if ahead > _JUMP:
             log.warning("clock_jumped shard=%s by_s=%.1f: missed times are caught up", self._shard, ahead)
         elif back > _JUMP:

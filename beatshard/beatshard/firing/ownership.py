@@ -77,7 +77,8 @@ class Ownership:
             self.forget()
             self._node_id = node_id
         self.drop(self.owned.keys() - held)
-        earlier_queues, self._database_queues = self._database_queues, self._in_database.names
+        earlier_queues = self._database_queues
+        self._database_queues = self._in_database.names
         if self._database_queues - earlier_queues:
             self._store_queued(conn, self.owned)
         surplus = self._coordinator.surplus() & in_shard
@@ -155,7 +156,8 @@ class Ownership:
                     break
 
     def _republish(self, conn: psycopg.Connection[Any], partition: int, epoch: int) -> int:
-        count, after = 0, None
+        count = 0
+        after = None
         while True:
             page = partitions.unpublished(conn, partition, after, limit=_PAGE)
             if page.runs and page.fired_at is not None:

@@ -94,13 +94,15 @@ class ShardLoop:
         in_database: DatabaseQueues | None = None,
     ) -> None:
         self.shard = shard
-        self._settings, self._coordinator = settings, coordinator
+        self._settings = settings
+        self._coordinator = coordinator
         self._in_database = in_database or DatabaseQueues(settings)
         self._publishing = PublishQueue(shard.name, publisher)
         self._plans = PlanCache(retention=timedelta(days=settings.retention_days))
         self._ownership = Ownership(shard, settings.shards, coordinator, self._publishing, self._in_database)
         self._due_batches = DueBatches(settings.recovery_rate)
-        self._trigger_cursor, self._lease_cursor = ScanCursor(), ScanCursor()
+        self._trigger_cursor = ScanCursor()
+        self._lease_cursor = ScanCursor()
         self.clock_watch = ClockWatch(shard.name)
         self._conn: psycopg.Connection[Any] | None = None
         self._wake = threading.Event()
@@ -117,7 +119,8 @@ class ShardLoop:
         self._look_took = 0.0  # seconds
         self._is_woken = False
         self._unseen_from: str | None = None  # of the last look
-        self._new_looked_at, self._new_look_took = -inf, 0.0
+        self._new_looked_at = -inf
+        self._new_look_took = 0.0
         self._round_began = monotonic()
         self.thread = WatchedThread(target=self._run, name=f"shard-{shard.name}", daemon=True)
 
@@ -183,7 +186,10 @@ class ShardLoop:
             note_progress()
             try:
                 self.run_once(monotonic())
-                pause, self._down, self.failing, self.is_empty_spare = 0.2, False, False, False
+                pause = 0.2
+                self._down = False
+                self.failing = False
+                self.is_empty_spare = False
             except Exception as error:
                 # A bug is handled like a database error: if this thread died, its partitions would stay blocked.
                 self._note_failure(error)
@@ -206,7 +212,8 @@ class ShardLoop:
     def _note_failure(self, error: Exception) -> None:
         was_empty = self.is_empty_spare
         self.is_empty_spare = self.shard.is_spare and isinstance(error, psycopg.errors.UndefinedTable)
-        self._down, self.failing = self.is_empty_spare or classify(error) not in _REACHED, True
+        self._down = self.is_empty_spare or classify(error) not in _REACHED
+        self.failing = True
         if not self.is_empty_spare:
             log.warning("shard_failed shard=%s error=%s", self.shard.name, error, exc_info=not self._down)
         elif not was_empty:
@@ -220,7 +227,8 @@ class ShardLoop:
         self._plans.forget_days()
         self._due_batches.own([], monotonic())
         self._due_batches.replace([], monotonic())
-        conn, self._conn = self._conn, None
+        conn = self._conn
+        self._conn = None
         if conn is not None:
             conn.close()
 
@@ -339,7 +347,8 @@ class ShardLoop:
     def _read_due(
         self, conn: psycopg.Connection[Any], owned: list[int], since: datetime, written_since: str | None
     ) -> list[firing.Due]:
-        before, horizon = monotonic(), self._settings.look_ahead
+        before = monotonic()
+        horizon = self._settings.look_ahead
         look = firing.look_ahead(conn, self._plans, owned, horizon, _PER_PARTITION, since, written_since)
         self._unseen_from = look.unseen_from
         if look.now is not None:

@@ -39,7 +39,8 @@ class DatabaseQueues:
         """Write the messages of these queues, and mark their runs in the list."""
         if not (self.has_all or self.names):
             return
-        stored, for_broker = [], []
+        stored = []
+        for_broker = []
         for run in runs:
             if self.has_all or queue_name(run.tier, run.pool, kind=run.task_kind) in self.names:
                 stored.append(replace(run, is_stored=True))

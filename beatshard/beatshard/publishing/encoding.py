@@ -121,7 +121,8 @@ def _template(task_kind: str, queue: str, channel: int) -> _Template:
 def frames(run: QueuedRun, queue: str, channel: int, more: Sequence[QueuedRun] = ()) -> bytes:
     """Return the AMQP frames of one message: publish (mandatory), content header, body."""
     template = _template(run.task_kind, queue, channel)
-    run_id, attempt = run.run_id.encode(), run.attempt
+    run_id = run.run_id.encode()
+    attempt = run.attempt
     id_field = _long(run_id)
     argsrepr = _long(b"['%b', %d]" % (run_id, attempt))
     kwargsrepr = _long(

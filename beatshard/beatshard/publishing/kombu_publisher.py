@@ -54,7 +54,9 @@ class KombuPublisher(ThreadedPublisher):
         log.info("publisher_connected broker=%s", self._connection.as_uri())
 
     def _disconnect(self) -> None:
-        connection, self._connection, self._producer = self._connection, None, None
+        connection = self._connection
+        self._connection = None
+        self._producer = None
         if connection is not None:
             try:
                 connection.release()

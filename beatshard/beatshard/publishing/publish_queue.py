@@ -87,7 +87,8 @@ class PublishQueue:
 
 def firing_spans(batch: Batch) -> Iterator[Span]:
     """Yield the spans of the sampled runs in a batch that was just confirmed: fired, and published."""
-    sent, confirmed = wall(batch.made_at), now()
+    sent = wall(batch.made_at)
+    confirmed = now()
     for run in batch.runs:
         trace = traces.trace_id(run, run.attempt)
         if not traces.is_sampled(trace):

@@ -79,7 +79,8 @@ class Tracker:
     def take(self) -> Marks:
         """Return the marks that may be written now; each is returned once."""
         with self._lock:
-            ready, self._ready = self._ready, {}
+            ready = self._ready
+            self._ready = {}
             return ready
 
     def wait_closed(self, timeout: float) -> bool:

@@ -69,7 +69,9 @@ class ReturnedMessages(Generic[T]):
         """Remove and return the items to try again now."""
         if self._retry_at is None or now < self._retry_at:
             return []
-        items, self._items, self._retry_at = self._items, [], None
+        items = self._items
+        self._items = []
+        self._retry_at = None
         return items
 
 
@@ -148,7 +150,9 @@ class RabbitPublisher(ThreadedPublisher):
         channel.events["basic_nack"].add(self._on_nack)
         channel.events["basic_return"].add(self._on_return)
         channel.confirm_select()
-        self._tag, self._channel, self._renew = 0, channel, False
+        self._tag = 0
+        self._channel = channel
+        self._renew = False
 
     def _disconnect(self) -> None:
         """Close, and put all unconfirmed messages back to the front in their order."""
@@ -156,7 +160,9 @@ class RabbitPublisher(ThreadedPublisher):
         self._sent.clear()
         self._returned.clear()
         self._blocked_since = None
-        connection, self._connection, self._channel = self._connection, None, None
+        connection = self._connection
+        self._connection = None
+        self._channel = None
         if connection is not None:
             try:
                 connection.collect()

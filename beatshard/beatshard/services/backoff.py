@@ -20,7 +20,8 @@ class Backoff(Generic[K]):
     """Pauses by key, each twice as long as the previous one. One thread changes them; any may call `oldest`."""
 
     def __init__(self, first: float = 1.0, longest: float = 30.0) -> None:
-        self._first, self._longest = first, longest
+        self._first = first
+        self._longest = longest
         self._pauses: dict[K, _Pause] = {}
 
     def is_due(self, key: K) -> bool:
@@ -30,7 +31,8 @@ class Backoff(Generic[K]):
 
     def extend(self, key: K) -> None:
         """Begin the item's next pause."""
-        now, previous = clock.monotonic(), self._pauses.get(key)
+        now = clock.monotonic()
+        previous = self._pauses.get(key)
         length = min(previous.length * 2, self._longest) if previous else self._first
         self._pauses[key] = _Pause(previous.since if previous else now, length, now + length)
 

@@ -41,7 +41,8 @@ class StateReader(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("state")
-        self._loops, self._settings = loops, settings
+        self._loops = loops
+        self._settings = settings
         self._states: dict[str, tuple[float, ShardState]] = {}
         self._cluster: tuple[float, ClusterState] | None = None
 
@@ -65,7 +66,8 @@ class StateReader(PeriodicService):
 
     def run_round(self) -> float:
         """Read every shard that this node reports."""
-        began, pause = monotonic(), self.interval
+        began = monotonic()
+        pause = self.interval
         for loop in self._loops:
             if loop.owns_first and self.attempt(loop.shard.name, self._read, loop.shard) is not None:
                 pause = READ_INTERVAL

@@ -24,7 +24,8 @@ class LinkRelay(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("links")
-        self._loops, self._shards = loops, settings.shards
+        self._loops = loops
+        self._shards = settings.shards
 
     def run_round(self) -> float | None:
         """Wake the links that are due."""

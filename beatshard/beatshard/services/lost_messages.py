@@ -29,7 +29,8 @@ class LostMessages(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("lost-messages", KEY_LOOKUPS | CUSTOM_PLANS)
-        self._loops, self._settings = loops, settings
+        self._loops = loops
+        self._settings = settings
         self._age = settings.run_lease / 2
         self.interval = max(1.0, settings.run_lease / 6)
 

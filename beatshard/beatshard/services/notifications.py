@@ -43,7 +43,8 @@ class Notifier(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("notifications", KEY_LOOKUPS)
-        self._loops, self._shards = loops, settings.shards
+        self._loops = loops
+        self._shards = settings.shards
 
     def run_round(self) -> None:
         """Read new events, look which are over, and start the messages that are due."""
@@ -78,7 +79,8 @@ class Notifier(PeriodicService):
 
     def _collect(self, team: str, shard: Shard) -> None:
         """Move the unread events of a team in one shard into its notices."""
-        conn, home = self._connection(shard), home_of(team)
+        conn = self._connection(shard)
+        home = home_of(team)
         identity = events.shard_identity(conn)
         home_conn = self._connection(self._shards.shard_of(home))
         earlier_releases.delete_read_events(conn, identity, team, home_conn=home_conn, home=home)

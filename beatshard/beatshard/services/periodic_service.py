@@ -76,7 +76,8 @@ class PeriodicService(ABC):
         """
         if self._stopping.is_set() or not self._failures.is_due(item):
             return None
-        outer, self._in_progress = self._in_progress, (clock.monotonic(), item)
+        outer = self._in_progress
+        self._in_progress = (clock.monotonic(), item)
         try:
             result = work(*arguments)
         except Exception as error:

@@ -45,7 +45,8 @@ class PermitGranter(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("permits")
-        self._loops, self._settings = loops, settings
+        self._loops = loops
+        self._settings = settings
         self._reachable: list[Shard] = []  # in this round; runs of other shards wait and keep their permits
 
     def run_round(self) -> float | None:
@@ -115,7 +116,8 @@ class PermitGranter(PeriodicService):
 
         Otherwise one pool without a worker would stop the whole team.
         """
-        rate, limit_key = self._settings.policy.quota_of(namespace).runs_per_minute, f"{namespace}/"
+        rate = self._settings.policy.quota_of(namespace).runs_per_minute
+        limit_key = f"{namespace}/"
         if rate is None or not (stalled := holders.stalled(refused, limit_key)):
             return False
         if self._run_at(permits.home_of(namespace), lambda conn: permits.recent_runs(conn, namespace)) < rate:

@@ -67,7 +67,8 @@ class Retention(PeriodicService):
 
     def close(self) -> None:
         """Close the connection that the purges of a shard share."""
-        conn, self._purge_connection = self._purge_connection, None
+        conn = self._purge_connection
+        self._purge_connection = None
         if conn is not None:
             conn.close()
 

@@ -48,7 +48,8 @@ class ServiceLevels(PeriodicService):
 
     def _check(self, loop: ShardLoop) -> int:
         """Judge what is due, for CHECKING seconds at most: after a full hour it can be thousands of jobs."""
-        owned, new_breaches = loop.epochs, 0
+        owned = loop.epochs
+        new_breaches = 0
         end = monotonic() + CHECKING
         while monotonic() < end and (due := checks.due(self._connections.to(loop.shard), list(owned))):
             epochs = {partition: owned[partition] for partition in due}

@@ -19,7 +19,8 @@ class StallReporter(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], services: Sequence[PeriodicService]) -> None:
         super().__init__("stalls")
-        self._loops, self._services = loops, services
+        self._loops = loops
+        self._services = services
         self._reports: set[tuple[Shard, int, int]] = set()  # shard, partition and epoch of stored reports
 
     def run_round(self) -> None:

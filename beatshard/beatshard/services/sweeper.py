@@ -20,7 +20,8 @@ class Sweeper(PeriodicService):
 
     def __init__(self, loops: Sequence[ShardLoop], settings: Settings) -> None:
         super().__init__("sweeper", KEY_LOOKUPS | CUSTOM_PLANS)
-        self._loops, self._settings = loops, settings
+        self._loops = loops
+        self._settings = settings
         self._searches = {loop.shard.name: lost_requests.Search() for loop in loops}
 
     def run_round(self) -> float | None:
@@ -30,7 +31,8 @@ class Sweeper(PeriodicService):
         return self._settings.reap_interval if any(has_more) or not loops else None
 
     def _sweep(self, loop: ShardLoop) -> bool:
-        conn, owned = self._connections.to(loop.shard), loop.epochs
+        conn = self._connections.to(loop.shard)
+        owned = loop.epochs
         keys = reaping.unclaimed(conn, owned, older_than=self._settings.republish_after)
         served = self._served_queues() if keys else None
         if served is not None:

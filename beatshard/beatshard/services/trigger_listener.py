@@ -40,7 +40,8 @@ class TriggerListener(PeriodicService):
     ) -> None:
         super().__init__(f"listen-{shard.name}")
         self._shard = shard
-        self._callbacks, self._on_link = callbacks, on_link
+        self._callbacks = callbacks
+        self._on_link = on_link
 
     def run_round(self) -> None:
         """Listen until the connection is lost."""

@@ -88,7 +88,8 @@ def start_backfill(
     server: Server = None,
 ) -> int:
     """Start a backfill for each job. Times without an offset are in the job's time zone."""
-    seconds, names = seconds_of(timeout), list(dict.fromkeys(job or ()))
+    seconds = seconds_of(timeout)
+    names = list(dict.fromkeys(job or ()))
     batch_actions.check_selection("jobs", names, selection)
     if (start is None) == (at is None) or (at and end):
         raise usage("the range is missing, or given twice", "use either --from and --to, or --at")
@@ -122,7 +123,10 @@ class _Request:
     def __init__(
         self, client: Client, body: dict[str, Any], flags: dict[str, str], *, is_table: bool
     ) -> None:
-        self._client, self._body, self._flags, self._is_table = client, body, flags, is_table
+        self._client = client
+        self._body = body
+        self._flags = flags
+        self._is_table = is_table
         self.refusals: dict[str, Failure] = {}  # by job
 
     def send(self, job: str, *, dry_run: bool) -> Any:
@@ -406,8 +410,15 @@ def _check_id(backfill: str) -> str:
 
 def _table(clock: Clock) -> Table:
     columns: Columns = {
-        "BACKFILL": "backfillId", "JOB": "jobName", "STATE": "state", "DONE": "succeeded", "FAILED": "failed",
-        "CANCELLED": "cancelled", "RUNNING": "running", "TOTAL": "total", "STARTED": clock.column("createdAt"),
+        "BACKFILL": "backfillId",
+        "JOB": "jobName",
+        "STATE": "state",
+        "DONE": "succeeded",
+        "FAILED": "failed",
+        "CANCELLED": "cancelled",
+        "RUNNING": "running",
+        "TOTAL": "total",
+        "STARTED": clock.column("createdAt"),
         "REASON": "reason",
-    }  # fmt: skip
+    }
     return table_of(columns)

@@ -47,7 +47,9 @@ def calendar(
 
 def _missed_table(clock: Clock) -> Table:
     columns: Columns = {
-        "JOB": "jobName", "MISSED": lambda gap: f"{gap['count']}{'+' if gap['atLeast'] else ''}",
-        "FIRST": clock.column("firstTime"), "LAST": clock.column("lastTime"),
-    }  # fmt: skip
+        "JOB": "jobName",
+        "MISSED": lambda gap: f"{gap['count']}{'+' if gap['atLeast'] else ''}",
+        "FIRST": clock.column("firstTime"),
+        "LAST": clock.column("lastTime"),
+    }
     return table_of(columns)

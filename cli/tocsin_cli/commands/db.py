@@ -44,7 +44,8 @@ def upgrade_all(
                     _add_row(rows, output, shard=shard.name, revision=revision, description=description)
                 note(f"migrations that would run in shard {shard.name}: {len(migrations)}")
             else:
-                partitions, days = shard.partitions(), settings.days_ahead
+                partitions = shard.partitions()
+                days = settings.days_ahead
                 upgrade(shard.direct, partitions=partitions, days_ahead=days, declared_direct=declared)
                 _add_row(rows, output, shard=shard.name, revision=_revision(shard))
     if not dry_run:

@@ -203,7 +203,9 @@ def return_tasks(yes: Yes = False, output: ResultOutput = None, server: Server =
         total = _count(_groups(client, {}), "waiting")
         if not confirm(f"Return {_tasks(total)} to Celery, whose workers then hold them in memory?", yes=yes):
             return ExitCode.NO
-        count, idle_rounds, previous = 0, 0, None
+        count = 0
+        idle_rounds = 0
+        previous = None
         while idle_rounds < _MAX_IDLE_ROUNDS:
             parked = client.get("/delayed-tasks/parked")["count"]
             count += _change_matching(client, DelayedAction.RETURN, {"filter": {"status": "waiting"}})
@@ -212,7 +214,8 @@ def return_tasks(yes: Yes = False, output: ResultOutput = None, server: Server =
             # Twice, since a node may have held messages that it had not stored yet.
             if remaining == previous == 0:
                 break
-            idle_rounds, previous = idle_rounds + 1 if remaining == previous else 0, remaining
+            idle_rounds = idle_rounds + 1 if remaining == previous else 0
+            previous = remaining
             if remaining and not idle_rounds:
                 note(f"waiting for a node to send {_tasks(remaining)}")
             time.sleep(_SETTLE_TIME)
@@ -262,10 +265,12 @@ def _change(
 def _change_matching(
     client: Client, action: DelayedAction, body: dict[str, Any], progress: Progress | None = None
 ) -> int:
-    count, more = 0, True
+    count = 0
+    more = True
     while more:
         result = client.post(f"/delayed-tasks/{action}", body)
-        count, more = count + result["count"], result["more"]
+        count = count + result["count"]
+        more = result["more"]
         if progress:
             progress.add(result["count"])
     if progress:
@@ -327,9 +332,14 @@ def _tasks(count: int) -> str:
 
 def _task_table(clock: Clock, tasks: list[Item]) -> Table:
     columns: Columns = {
-        "ID": "taskId", "TASK": "task", "STATUS": "status", "DUE": clock.column("dueAt"), "QUEUE": "queue",
-        "RETRY": "retries", "STAMPS": lambda task: ",".join(task["stamps"]),
-    }  # fmt: skip
+        "ID": "taskId",
+        "TASK": "task",
+        "STATUS": "status",
+        "DUE": clock.column("dueAt"),
+        "QUEUE": "queue",
+        "RETRY": "retries",
+        "STAMPS": lambda task: ",".join(task["stamps"]),
+    }
     if any(task["error"] for task in tasks):
         columns["ERROR"] = "error"
     columns["ARGUMENTS"] = lambda task: f"{task['argsRepr']} {task['kwargsRepr']}".removesuffix(" {}")

@@ -284,7 +284,9 @@ def _matching_runs(
 def _send_runs(client: Client, action: Action, runs: list[str]) -> int:
     """Return the number of resolved runs. A conflict in one request is raised after the other requests."""
     fields = {"workflows": "continue"} if action.workflows == "continue" else {}  # IDs start over by default
-    progress, count, conflicts = Progress(len(runs), action.past_tense), 0, []
+    progress = Progress(len(runs), action.past_tense)
+    count = 0
+    conflicts = []
     for start in range(0, len(runs), _BATCH_SIZE):
         batch = runs[start : start + _BATCH_SIZE]
         try:

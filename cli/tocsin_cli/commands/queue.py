@@ -20,11 +20,14 @@ def list_queues(output: Output = Format.TABLE, server: Server = None) -> None:
 
 def _table() -> Table:
     columns: Columns = {
-        "TIER": lambda queue: f"{queue['tier']} {queue['kind']}".strip(), "POOL": "pool",
+        "TIER": lambda queue: f"{queue['tier']} {queue['kind']}".strip(),
+        "POOL": "pool",
         # The API of 0.6.0 returns only the two parts.
         "WAITING": lambda queue: queue.get("waiting", queue["messages"] + queue["unacknowledged"]),
         "OLDEST": lambda queue: None if queue["oldestSec"] is None else span(queue["oldestSec"]),
-        "WORKERS": "workers", "MESSAGES": "messages", "UNACKNOWLEDGED": "unacknowledged",
+        "WORKERS": "workers",
+        "MESSAGES": "messages",
+        "UNACKNOWLEDGED": "unacknowledged",
         "QUEUES": lambda queue: ",".join(queue["names"]),
-    }  # fmt: skip
+    }
     return table_of(columns, wide=("MESSAGES", "UNACKNOWLEDGED", "QUEUES"))

@@ -88,9 +88,12 @@ def _name(misfit: dict[str, Any]) -> str:
 
 def _show(releases: list[dict[str, Any]], output: Format) -> None:
     columns: Columns = {
-        "RELEASE": "name", "POOLS": lambda release: ",".join(release["pools"]), "WORKERS": "workers",
-        "WORKFLOWS": "workflows", "STATE": _state,
-    }  # fmt: skip
+        "RELEASE": "name",
+        "POOLS": lambda release: ",".join(release["pools"]),
+        "WORKERS": "workers",
+        "WORKFLOWS": "workflows",
+        "STATE": _state,
+    }
     emit(releases, output, name="name", table=table_of(columns))
     for release in releases if output in (Format.TABLE, Format.WIDE) else ():
         for need in release.get("neededFor", ()):

@@ -50,7 +50,9 @@ def report(
     job_option: JobOption = None,
     start: Annotated[
         str | None,
-        typer.Option("--from", metavar="DATE", help="First day, in UTC; default: 30 days before the last one."),
+        typer.Option(
+            "--from", metavar="DATE", help="First day, in UTC; default: 30 days before the last one."
+        ),
     ] = None,
     end: Annotated[
         str | None, typer.Option("--to", metavar="DATE", help="Last day, in UTC; default: today.")
@@ -58,7 +60,9 @@ def report(
     at_least: Annotated[
         float | None,
         typer.Option(
-            "--at-least", metavar="PERCENT", parser=_percent,
+            "--at-least",
+            metavar="PERCENT",
+            parser=_percent,
             help="Return 1 if a job kept a service level less often.",
         ),
     ] = None,
@@ -69,10 +73,11 @@ def report(
     time: Time = TimeMode.RELATIVE,
     server: Server = None,
     team: Team = None,
-) -> int:  # fmt: skip
+) -> int:
     """Show how often jobs kept their service levels."""
     job = job_of(job, job_option)
-    first, last = day_of(start, "--from"), day_of(end, "--to")
+    first = day_of(start, "--from")
+    last = day_of(end, "--to")
     if breaches and at_least is not None:
         raise usage("--at-least does not apply to --breaches", "leave one of them out")
     if first and last and first > last:
@@ -125,15 +130,25 @@ def _share(item: Item) -> str:
 
 def _level_table() -> Table:
     columns: Columns = {
-        "JOB": "jobName", "LEVEL": _level, "KEPT": _share, "TIMES": "checked", "BREACHES": "breached",
-        "EXCUSED": "excused", "OWNER": "owner",
-    }  # fmt: skip
+        "JOB": "jobName",
+        "LEVEL": _level,
+        "KEPT": _share,
+        "TIMES": "checked",
+        "BREACHES": "breached",
+        "EXCUSED": "excused",
+        "OWNER": "owner",
+    }
     return table_of(columns, wide=("OWNER",))
 
 
 def _breach_table(clock: Clock) -> Table:
     columns: Columns = {
-        "JOB": "jobName", "LEVEL": _level, "SCHEDULED": clock.column("nominalTime"), "TIMES": "count",
-        "CAUSE": "cause", "RECOVERED": clock.column("recoveredAt"), "RUN": "runId",
-    }  # fmt: skip
+        "JOB": "jobName",
+        "LEVEL": _level,
+        "SCHEDULED": clock.column("nominalTime"),
+        "TIMES": "count",
+        "CAUSE": "cause",
+        "RECOVERED": clock.column("recoveredAt"),
+        "RUN": "runId",
+    }
     return table_of(columns, wide=("RUN",))

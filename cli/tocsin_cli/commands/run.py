@@ -233,7 +233,8 @@ def explain_run(
     """Explain what a run waits for, and what would let it continue."""
     with Client(server, team=team) as client:
         path = run_path(client.run_id(run))
-        why, clock = client.get(f"{path}/why"), run_clock(client, time)
+        why = client.get(f"{path}/why")
+        clock = run_clock(client, time)
         zone = clock.zone(client.get(path)) if any(cause["until"] for cause in why["causes"]) else None
     if output not in (Format.TABLE, Format.WIDE):
         emit([why], output, name="status", single=True)
@@ -456,7 +457,8 @@ def show_details(client: Client, run: dict[str, Any], time: TimeMode) -> None:
     """Print the detail view of a run."""
     is_waiting = run["status"] in ("scheduled", "waiting", "queued")
     causes = client.get(f"{run_path(run['runId'])}/why")["causes"] if is_waiting else []
-    job, link = _job(client, run["jobId"]), client.link(f"runs/{run['runId']}")
+    job = _job(client, run["jobId"])
+    link = client.link(f"runs/{run['runId']}")
     print_details(run_details(_decrypted(run), job, causes, Clock(mode=time, now=client.now), link))
 
 

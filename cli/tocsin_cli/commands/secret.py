@@ -101,6 +101,9 @@ def _value() -> str:
 
 def _table(clock: Clock) -> Table:
     columns: Columns = {
-        "NAME": "name", "VERSION": "version", "UPDATED": clock.column("updatedAt"), "KEY": "keyId",
-    }  # fmt: skip
+        "NAME": "name",
+        "VERSION": "version",
+        "UPDATED": clock.column("updatedAt"),
+        "KEY": "keyId",
+    }
     return table_of(columns, wide=("KEY",))

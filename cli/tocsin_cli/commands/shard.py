@@ -83,9 +83,14 @@ def move_range(
 
     def plan(source: Shard) -> Plan:
         return Plan(
-            source=source, target=target, first=first, last=last,
-            lease=lease, max_pause=max_pause, settle=settle,
-        )  # fmt: skip
+            source=source,
+            target=target,
+            first=first,
+            last=last,
+            lease=lease,
+            max_pause=max_pause,
+            settle=settle,
+        )
 
     groups = shards.group(range(first, last + 1))
     involved = [shard for shard in (*groups, target) if shard in unreachable]

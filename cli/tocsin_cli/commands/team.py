@@ -65,10 +65,14 @@ def audit(
     with Client(server, team=team) as client:
         entries = list(client.items("/audit-events", limit, actor=actor, operation=operation, target=target))
     columns: Columns = {
-        "TIME": Clock(mode=time, now=client.now).column("at"), "ACTOR": "actor", "ACTION": _action,
-        "REASON": "reason", "OPERATION": "operation", "TARGET": "target",
+        "TIME": Clock(mode=time, now=client.now).column("at"),
+        "ACTOR": "actor",
+        "ACTION": _action,
+        "REASON": "reason",
+        "OPERATION": "operation",
+        "TARGET": "target",
         "CHANGE": lambda entry: entry["change"] and json.dumps(entry["change"], ensure_ascii=False),
-    }  # fmt: skip
+    }
     emit(entries, output, name="requestId", table=table_of(columns, wide=("OPERATION", "TARGET", "CHANGE")))
     if client.more:
         note(f"showing {counted(limit, 'entry', 'entries')}; use --limit to see more")

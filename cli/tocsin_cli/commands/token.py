@@ -105,10 +105,14 @@ def list_tokens(
         tokens = list(client.items("/tokens", 100_000))
         clock = Clock(mode=time, now=client.now)
     columns: Columns = {
-        "TOKEN": "tokenId", "NAME": "name", "ROLE": "role", "CREATED BY": "createdBy",
-        "EXPIRES": clock.column("expiresAt"), "LAST USED": clock.column("lastUsedAt"),
+        "TOKEN": "tokenId",
+        "NAME": "name",
+        "ROLE": "role",
+        "CREATED BY": "createdBy",
+        "EXPIRES": clock.column("expiresAt"),
+        "LAST USED": clock.column("lastUsedAt"),
         "REVOKED": clock.column("revokedAt"),
-    }  # fmt: skip
+    }
     emit(tokens, output, name="tokenId", table=table_of(columns))
 
 

@@ -118,10 +118,15 @@ def _set_duty(workers: list[str], duty: Duty, output: Format | None, server: str
 
 def _table(clock: Clock) -> Table:
     columns: Columns = {
-        "ID": "workerId", "TIERS": lambda worker: ",".join(worker["tiers"]),
-        "POOLS": lambda worker: ",".join(worker.get("pools", ())), "RELEASE": lambda worker: worker.get("release"),
+        "ID": "workerId",
+        "TIERS": lambda worker: ",".join(worker["tiers"]),
+        "POOLS": lambda worker: ",".join(worker.get("pools", ())),
+        "RELEASE": lambda worker: worker.get("release"),
         "TEAMS": lambda worker: ",".join(worker.get("teams", ())) or "all",
-        "STATE": "duty", "RUNNING": "running", "SLOTS": "slots", "STARTED": clock.column("startedAt"),
+        "STATE": "duty",
+        "RUNNING": "running",
+        "SLOTS": "slots",
+        "STARTED": clock.column("startedAt"),
         "UNREACHABLE HOSTS": lambda worker: ", ".join(worker["hostsDown"]),
-    }  # fmt: skip
+    }
     return table_of(columns)

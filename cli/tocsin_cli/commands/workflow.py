@@ -605,9 +605,16 @@ def _act(
         return ExitCode.OK
     with Client(server) as client:
         return batch_actions.apply_action(
-            client, "workflows", action, (), _resolved(client, selection.filters) | selection_for(action),
-            reason=reason, expect=selection.expect, yes=selection.yes, output=output,
-        )  # fmt: skip
+            client,
+            "workflows",
+            action,
+            (),
+            _resolved(client, selection.filters) | selection_for(action),
+            reason=reason,
+            expect=selection.expect,
+            yes=selection.yes,
+            output=output,
+        )
 
 
 @app.command("reset")

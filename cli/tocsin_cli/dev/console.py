@@ -149,7 +149,8 @@ class Banner:
 
 def activation_script() -> Path | None:
     """Return the script that gives a second terminal the command `tocsin`; None if every shell has it."""
-    script, command = Path(sys.prefix, "bin", "activate"), shutil.which("tocsin")
+    script = Path(sys.prefix, "bin", "activate")
+    command = shutil.which("tocsin")
     is_linked = (
         command is not None and Path(command).parent != script.parent == Path(command).resolve().parent
     )

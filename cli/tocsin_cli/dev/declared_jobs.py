@@ -31,7 +31,8 @@ def _modules() -> list[str]:
 
 def delete_obsolete_jobs(client: Client, declared: list[JobFile], data: Path) -> list[str]:
     """Delete the applied jobs of functions that their modules no longer have; return a message for each."""
-    modules, file = _modules(), data / "declared-jobs.txt"
+    modules = _modules()
+    file = data / "declared-jobs.txt"
     if not modules:
         return []
     applied = set(file.read_text("utf-8").splitlines() if file.exists() else ())

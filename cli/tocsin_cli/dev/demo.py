@@ -88,7 +88,8 @@ def _regional_jobs(target: str) -> list[dict[str, Any]]:
 
 
 def _special_jobs(target: str) -> list[dict[str, Any]]:
-    hello, nightly = _http(f"{target}/hello"), {"cron": "30 2 * * *", "timeZone": "Europe/Berlin"}
+    hello = _http(f"{target}/hello")
+    nightly = {"cron": "30 2 * * *", "timeZone": "Europe/Berlin"}
     warehouse = {"owner": "data", "concurrency": {"key": "warehouse", "max": 1}}
     close = {"description": "Books the day's orders.", "labels": {"tier": "money"}, "notify": "on-call"}
     return [

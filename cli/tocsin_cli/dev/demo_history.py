@@ -48,26 +48,24 @@ COPY runs (partition_id, job_id, scheduled_at, task_kind, status, reason, http_s
 
 def write(database_url: str, jobs: Sequence[dict[str, Any]]) -> None:
     """Give these jobs of the API two weeks of runs."""
-    now, chance = clock.now(), random.Random(1)
-    start, unresolved = now - HISTORY, []
+    now = clock.now()
+    chance = random.Random(1)
+    start = now - HISTORY
+    unresolved = []
     with connect(database_url) as conn:
         days.ensure(conn, [days.day_of(start + timedelta(days=day)) for day in range(HISTORY.days + 1)])
         with conn.transaction():
             with conn.cursor().copy(_RUNS) as rows:
                 for job in jobs:
-                    job_id, kind, usual = (
-                        parse_job_id(job["jobId"]),
-                        next(iter(job["task"])),
-                        chance.uniform(0.2, 40),
-                    )
+                    job_id = parse_job_id(job["jobId"])
+                    kind = next(iter(job["task"]))
+                    usual = chance.uniform(0.2, 40)
                     assert job_id is not None
                     for at, outcome, is_unresolved in _outcomes(
                         job, start, now - timedelta(minutes=2), chance
                     ):
-                        key, began = (
-                            (partition_of(job_id), job_id, at),
-                            at + timedelta(seconds=chance.random() / 5),
-                        )
+                        key = (partition_of(job_id), job_id, at)
+                        began = at + timedelta(seconds=chance.random() / 5)
                         ended = began + timedelta(seconds=usual * chance.uniform(0.7, 1.5))
                         origin = "schedule" if job["schedule"] else "manual"
                         rows.write_row(

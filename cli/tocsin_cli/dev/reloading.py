@@ -56,9 +56,13 @@ def watching(roots: set[Path], events: Events) -> Iterator[None]:
     def watch() -> None:
         try:
             for changes in watchfiles.watch(
-                *roots, watch_filter=watchfiles.PythonFilter(), stop_event=stopping, ignore_permission_denied=True,
-                rust_timeout=100, yield_on_timeout=True,
-            ):  # fmt: skip
+                *roots,
+                watch_filter=watchfiles.PythonFilter(),
+                stop_event=stopping,
+                ignore_permission_denied=True,
+                rust_timeout=100,
+                yield_on_timeout=True,
+            ):
                 is_watching.set()
                 paths = sorted({path for _, path in changes})
                 # Python would use the old bytecode after an edit within the same second that keeps the size.

@@ -24,12 +24,14 @@ def with_defaults(defaults: dict[str, Any], job: dict[str, Any]) -> dict[str, An
         defaults = {
             name: value for name, value in defaults.items() if field_of(name) not in _NOT_FOR_CHANNELS
         }
-    under, over = _expanded(defaults, job), _expanded(job, defaults)
+    under = _expanded(defaults, job)
+    over = _expanded(job, defaults)
     if "schedule" not in job and isinstance(under.get("schedule"), dict) and not kinds_of(under["schedule"]):
         del under["schedule"]  # only options such as a time zone: the job has no schedule
     if over.get("schedule", under.get("schedule")) is None:
         under = {name: value for name, value in under.items() if field_of(name) not in _NEED_SCHEDULE}
-    merged, limit = overlay(under, over, keeps_null=True), over.get("concurrency")
+    merged = overlay(under, over, keeps_null=True)
+    limit = over.get("concurrency")
     if (
         isinstance(limit, dict)
         and "overlap" not in limit

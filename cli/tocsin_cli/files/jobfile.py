@@ -262,7 +262,8 @@ def _jobs_of(
     defaults_document = None
     for document in documents:
         if isinstance(document.value, dict) and set(document.value) == {"defaults"}:
-            defaults, defaults_document = document.value["defaults"], document
+            defaults = document.value["defaults"]
+            defaults_document = document
             if defaults and (document is documents[-1] or not isinstance(defaults, dict)):
                 note(
                     f"warning: {name}: `defaults` is ignored; write it as a mapping before the jobs of its own file"

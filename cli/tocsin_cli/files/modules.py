@@ -28,7 +28,8 @@ def declared_texts(modules: Sequence[str]) -> Iterator[tuple[str, str]]:
         failure.problems = tuple(traceback_of(error.__cause__ or error).splitlines())
         raise failure from None
     for declaration in declare.declarations():
-        file, document = os.path.relpath(declaration.file), None
+        file = os.path.relpath(declaration.file)
+        document = None
         try:
             document = declaration.document()
             text = json.dumps(document, ensure_ascii=False, allow_nan=False)

@@ -151,7 +151,8 @@ def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any], prefix: str = ""
 
 
 def _differences(path: str, old: Any, new: Any) -> list[Difference]:
-    differences, is_equal = [], True
+    differences = []
+    is_equal = True
     if isinstance(old, dict) and isinstance(new, dict) and not (_BODY.match(path) and _hides_null(old, new)):
         for key in [*new, *(key for key in old if key not in new)]:
             differences += _differences(f"{path}.{key}" if path else key, old.get(key), new.get(key))

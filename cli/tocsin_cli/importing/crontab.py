@@ -91,7 +91,8 @@ def _parse(text: str, user: str | None) -> Iterator[tuple[int, _Line | EntryErro
             if _NOT_A_DESCRIPTION.match(comments[-1]):
                 comments = []
             continue
-        description, comments = " ".join(filter(None, comments))[:2000], []
+        description = " ".join(filter(None, comments))[:2000]
+        comments = []
         if not line.strip():
             continue
         if assignment := _ASSIGNMENT.fullmatch(line):

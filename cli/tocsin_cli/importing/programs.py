@@ -40,7 +40,8 @@ def program_of(script: str) -> str:
 
 def _program(arguments: list[str]) -> str | None:
     """Return the program of a simple command."""
-    previous, awaits_operand = "", False
+    previous = ""
+    awaits_operand = False
     for word in arguments:
         name = word.rpartition("/")[2]
         is_option = _ARGUMENT.fullmatch(word) or (previous == "-u" and {"sudo", "runuser"} & set(arguments))

@@ -63,7 +63,8 @@ def checked_options(
     ):
         if value is not None and not re.fullmatch(pattern, value):
             raise usage(f"{flag} {value[:80]!r} is not valid" if value else f"{flag} is empty", fix)
-    now, zone = clock.now(), "UTC" if zone is None else zone
+    now = clock.now()
+    zone = "UTC" if zone is None else zone
     try:
         zone_named(zone)
         first = None if start is None else bounds_of(parse_time(start), zone, now)[0]

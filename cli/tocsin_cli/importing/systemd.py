@@ -33,9 +33,16 @@ _OTHER_TRIGGERS = ("OnActiveSec", "OnBootSec", "OnStartupSec", "OnUnitInactiveSe
 _TRIGGERS = ("OnCalendar", "OnUnitActiveSec", *_OTHER_TRIGGERS)
 _EVENTS = ("OnClockChange", "OnTimezoneChange", "WakeSystem")
 _UNIT_SECONDS = {
-    "us|usec": 1e-6, "ms|msec": 1e-3, "|s|sec|seconds?": 1, "m|min|minutes?": 60, "h|hr|hours?": 3600,
-    "d|days?": 86_400, "w|weeks?": 604_800, "M|months?": 2_629_800, "y|years?": 31_557_600,
-}  # fmt: skip
+    "us|usec": 1e-6,
+    "ms|msec": 1e-3,
+    "|s|sec|seconds?": 1,
+    "m|min|minutes?": 60,
+    "h|hr|hours?": 3600,
+    "d|days?": 86_400,
+    "w|weeks?": 604_800,
+    "M|months?": 2_629_800,
+    "y|years?": 31_557_600,
+}
 _SPAN_PART = re.compile(r"([0-9]{1,12}+(?:\.[0-9]++)?) *+([A-Za-z]*+) *+")
 _STOP_GRACE = 100  # seconds; systemd gives a service 90 by default
 

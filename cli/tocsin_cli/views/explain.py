@@ -67,7 +67,8 @@ def remark(when: datetime, zone: Zone) -> str:
     period = periods[0]
     before = _period_before(zone, period)
     if second == period.start and before and before.offset < period.offset:
-        begin, end = _clock(period.start + before.offset), _clock(period.start + period.offset)
+        begin = _clock(period.start + before.offset)
+        end = _clock(period.start + period.offset)
         return f"first moment after the gap {begin}-{end}"
     if second + period.offset < period.high:
         return f"repeated hour, second time: the clock was set back at {_clock(period.high)}"
@@ -81,7 +82,8 @@ def remark(when: datetime, zone: Zone) -> str:
 
 def clock_changes(zone: Zone, start: datetime, end: datetime) -> Iterator[str]:
     """Yield the first clock changes from `start` to `end`."""
-    low, high = (start - EPOCH) // _SECOND, (end - EPOCH) // _SECOND + 1
+    low = (start - EPOCH) // _SECOND
+    high = (end - EPOCH) // _SECOND + 1
     periods = _periods(zone, low, high)
     count = 0
     for before, after in pairwise(periods):
@@ -92,7 +94,8 @@ def clock_changes(zone: Zone, start: datetime, end: datetime) -> Iterator[str]:
             return
         count += 1
         info = zone_of(zone.name)
-        last, first = EPOCH + timedelta(seconds=after.start - 1), EPOCH + timedelta(seconds=after.start)
+        last = EPOCH + timedelta(seconds=after.start - 1)
+        first = EPOCH + timedelta(seconds=after.start)
         name = last.astimezone(info).strftime("%Z")
         day = (EPOCH + timedelta(seconds=after.start + before.offset)).strftime("%Y-%m-%d")
         local_time = first.astimezone(info)

@@ -43,8 +43,11 @@ def run_details(run: Item, job: Item | None, causes: Sequence[Item], clock: Cloc
     attempts = run.get("attempts") or []
     attempts_heading = f"Last {_MAX_ATTEMPTS} attempts" if len(attempts) > _MAX_ATTEMPTS else "Attempts"
     columns: Columns = {
-        "#": "attempt", "STARTED": clock.column("startedAt", zone), "DURATION": _duration, "RESULT": reason_of,
-    }  # fmt: skip
+        "#": "attempt",
+        "STARTED": clock.column("startedAt", zone),
+        "DURATION": _duration,
+        "RESULT": reason_of,
+    }
     traceback_heading = "Traceback of an earlier attempt" if run["status"] == "succeeded" else "Traceback"
     task = run.get("task") or (job or {}).get("task")
     task_source = "-o json" if run.get("task") else "`tocsin job get`"
@@ -70,7 +73,8 @@ def _status_text(run: Item, clock: Clock, zone: str | None) -> str:
 
 
 def _duration(attempt: Item) -> str | None:
-    start, end = attempt.get("startedAt"), attempt.get("finishedAt")
+    start = attempt.get("startedAt")
+    end = attempt.get("finishedAt")
     return (
         span(max((parse_instant(end) - parse_instant(start)).total_seconds(), 0)) if start and end else None
     )
@@ -88,7 +92,8 @@ def _output_text(output: Item) -> str:
 
 
 def _commands(run: Item) -> list[str]:
-    run_id, kind = shown_run_id(run["runId"]), run.get("kind")
+    run_id = shown_run_id(run["runId"])
+    kind = run.get("kind")
     commands = {
         "workflow get": kind == "workflow",
         "run logs": kind in kinds_that(lambda kind: kind.is_process),

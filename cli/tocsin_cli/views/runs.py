@@ -14,9 +14,13 @@ from tocsin_cli.views.tables import clean
 from tocsin_cli.views.times import Clock, parse_instant, span
 
 _AWAITED = {
-    "worker": "a worker", "node": "a node", "maintenance": "maintenance", "overlap": "earlier runs",
-    "limit": "a free slot", "team_limit": "a free slot of the team",
-}  # fmt: skip
+    "worker": "a worker",
+    "node": "a node",
+    "maintenance": "maintenance",
+    "overlap": "earlier runs",
+    "limit": "a free slot",
+    "team_limit": "a free slot of the team",
+}
 _LATE = 10.0  # seconds after which a late start is explained
 _MAX_VALUE_LENGTH = 70  # characters of arguments and results
 # Fields of `run summary --by`, with their keys in a group of the API.
@@ -118,7 +122,8 @@ def _delay(run: Item) -> str | None:
 
 def progress(run: Item, clock: Clock) -> str:
     """Return a line about the current state of a watched run."""
-    line, next_time = status_of(run), partial(clock.column("nextAttemptAt"), run)
+    line = status_of(run)
+    next_time = partial(clock.column("nextAttemptAt"), run)
     if run.get("reason") == "polling":
         line = f"waiting for the target; next poll {next_time()}"
     elif run.get("reason") in {"sleeping", "paused"}:
@@ -162,19 +167,26 @@ def last_traceback(failures: Sequence[Item]) -> str:
 def failed_run_table(clock: Clock) -> Table:
     """Return the table of unresolved failures."""
     columns: Columns = {
-        "RUN": "runId", "JOB": "jobName", "FAILED": clock.column("failedAt"), "ATTEMPTS": "attempts",
-        "REASON": reason_of, "SCHEDULED": lambda run: clock.show(scheduled_time(run), clock.zone(run)),
+        "RUN": "runId",
+        "JOB": "jobName",
+        "FAILED": clock.column("failedAt"),
+        "ATTEMPTS": "attempts",
+        "REASON": reason_of,
+        "SCHEDULED": lambda run: clock.show(scheduled_time(run), clock.zone(run)),
         "OWNER": "owner",
-    }  # fmt: skip
+    }
     return table_of(columns, wide=("OWNER",))
 
 
 def message_table(clock: Clock) -> Table:
     """Return the table of messages that no worker could decode."""
     columns: Columns = {
-        "MESSAGE": "messageId", "QUEUE": "queue", "RECEIVED": clock.column("receivedAt"), "BYTES": "size",
+        "MESSAGE": "messageId",
+        "QUEUE": "queue",
+        "RECEIVED": clock.column("receivedAt"),
+        "BYTES": "size",
         "REASON": "reason",
-    }  # fmt: skip
+    }
     return table_of(columns)
 
 
@@ -234,21 +246,30 @@ def summary_table(clock: Clock, zone: str | None, fields: Sequence[str], *, comp
         for field in fields
     }
     columns |= {
-        "RUNS": lambda group: f"{group['count']}{suffix}", "JOBS": lambda group: f"{group['jobs']}{suffix}",
-        "NEWEST": clock.column("newestTime", zone), "RUN": "newestRunId",
-        "OLDEST": clock.column("oldestTime", zone), "ERROR": "error",
-    }  # fmt: skip
+        "RUNS": lambda group: f"{group['count']}{suffix}",
+        "JOBS": lambda group: f"{group['jobs']}{suffix}",
+        "NEWEST": clock.column("newestTime", zone),
+        "RUN": "newestRunId",
+        "OLDEST": clock.column("oldestTime", zone),
+        "ERROR": "error",
+    }
     return table_of(columns, wide=("RUN", "OLDEST"))
 
 
 def timeline_table(clock: Clock, zone: str | None) -> Table:
     """Return the table of a workflow's activities, child workflows and timers."""
     columns: Columns = {
-        "EVENT": "event", "KIND": "kind", "NAME": "name", "STATUS": "status",
+        "EVENT": "event",
+        "KIND": "kind",
+        "NAME": "name",
+        "STATUS": "status",
         "STARTED": lambda span: clock.show(span.get("startedAt"), zone),
-        "DURATION": _duration, "END-EVENT": "endedBy", "RUN": "runId", "ERROR": "error",
+        "DURATION": _duration,
+        "END-EVENT": "endedBy",
+        "RUN": "runId",
+        "ERROR": "error",
         "ARGUMENTS": _arguments,
-    }  # fmt: skip
+    }
     return table_of(columns, wide=("RUN", "ARGUMENTS"))
 
 
@@ -258,5 +279,6 @@ def _arguments(span: Item) -> str:
 
 
 def _duration(item: Item) -> str:
-    start, end = item["startedAt"], item["endedAt"]
+    start = item["startedAt"]
+    end = item["endedAt"]
     return _span((parse_instant(end) - parse_instant(start)).total_seconds() if end else None)

@@ -26,13 +26,21 @@ def needs_attention(report: Item) -> bool:
 
 def status_details(report: Item, clock: Clock, link: str) -> Details:
     """Return the view of a report, with a section for each kind of problem that it has."""
-    failures, workflows = _items(report, "failures"), _items(report, "stuckWorkflows")
+    failures = _items(report, "failures")
+    workflows = _items(report, "stuckWorkflows")
     failure_columns: Columns = {
-        "PROBLEM": "title", "RUNS": "count", "JOBS": _job_names, "NEWEST": clock.column("newestTime"),
-    }  # fmt: skip
+        "PROBLEM": "title",
+        "RUNS": "count",
+        "JOBS": _job_names,
+        "NEWEST": clock.column("newestTime"),
+    }
     breach_columns: Columns = {
-        "JOB": "jobName", "LEVEL": "level", "DEADLINE": clock.column("deadline"), "CAUSE": "cause", "RUN": "runId",
-    }  # fmt: skip
+        "JOB": "jobName",
+        "LEVEL": "level",
+        "DEADLINE": clock.column("deadline"),
+        "CAUSE": "cause",
+        "RUN": "runId",
+    }
     missed_columns: Columns = {"JOB": "jobName", "MISSED": "count", "LATEST": clock.column("lastTime")}
     causes = _items(report, "stuckCauses")
     cause_columns: Columns = {"PROBLEM": "title", "WORKFLOWS": "count", "CAUSE": "cause"}

@@ -25,9 +25,13 @@ def status_of(run: Item, state: Item) -> str:
 def workflow_table(clock: Clock) -> Table:
     """Return the table of a list of workflows."""
     columns: Columns = {
-        "WORKFLOW": "workflowId", "FUNCTION": "workflow", "STATUS": lambda item: status_of(item, item),
-        "STARTED": clock.column("startedAt"), "REASON": _reason, "RUN": "runId",
-    }  # fmt: skip
+        "WORKFLOW": "workflowId",
+        "FUNCTION": "workflow",
+        "STATUS": lambda item: status_of(item, item),
+        "STARTED": clock.column("startedAt"),
+        "REASON": _reason,
+        "RUN": "runId",
+    }
     return table_of(columns, wide=("RUN",))
 
 
@@ -38,7 +42,8 @@ def _reason(item: Item) -> str | None:
 
 def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Details:
     """Return the detail view of a run and its description, whose values are decrypted."""
-    name, pending = workflow["workflowId"], workflow["pending"]
+    name = workflow["workflowId"]
+    pending = workflow["pending"]
     zone = clock.zone(run)
     end = parse_instant(run["finishedAt"]) if run["finishedAt"] else clock.now
     fields = {
@@ -60,17 +65,25 @@ def workflow_details(run: Item, workflow: Item, clock: Clock, link: str) -> Deta
         **{kind.capitalize(): ", ".join(workflow[kind]) for kind in ("signals", "queries", "updates")},
     }
     pending_columns: Columns = {
-        "NAME": "name", "STATUS": lambda item: status_of(item, {}) if item["kind"] == "workflow" else item["status"],
-        "ATTEMPT": lambda item: item["failures"] + 1, "NEXT": clock.column("nextAttemptAt", zone), "RUN": "runId",
+        "NAME": "name",
+        "STATUS": lambda item: status_of(item, {}) if item["kind"] == "workflow" else item["status"],
+        "ATTEMPT": lambda item: item["failures"] + 1,
+        "NEXT": clock.column("nextAttemptAt", zone),
+        "RUN": "runId",
         "ERROR": "error",
-    }  # fmt: skip
+    }
     heartbeat_columns: Columns = {
-        "NAME": "name", "TIME": clock.column("heartbeatAt", zone),
+        "NAME": "name",
+        "TIME": clock.column("heartbeatAt", zone),
         "DETAILS": lambda item: json.dumps(item["heartbeatDetails"], ensure_ascii=False)[:200],
-    }  # fmt: skip
+    }
     message_columns: Columns = {
-        "KIND": "kind", "NAME": "name", "STATE": "state", "TIME": clock.column("at", zone), "ERROR": "error",
-    }  # fmt: skip
+        "KIND": "kind",
+        "NAME": "name",
+        "STATE": "state",
+        "TIME": clock.column("at", zone),
+        "ERROR": "error",
+    }
     stacks = [
         "\n".join(f"{frame['place']}\n  {frame['source']}".rstrip() for frame in stack)
         for stack in workflow["stacks"]

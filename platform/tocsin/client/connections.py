@@ -41,7 +41,9 @@ class _BasePool(Generic[H]):
     _http_class: type[H]
 
     def __init__(self, server: Server, timeout: float, context: ssl.SSLContext | None = None) -> None:
-        self._server, self._timeout, self._process_id = server, timeout, os.getpid()
+        self._server = server
+        self._timeout = timeout
+        self._process_id = os.getpid()
         self._context = context or _tls_context(server)
         self._proxy = proxy_url_for(server.url) if server.proxies else None
         self._cookies = CookieJar()
@@ -136,7 +138,8 @@ class AsyncPool(_BasePool[httpx.AsyncClient]):
 
     def for_caller(self) -> Self:
         """Return a new pool also in another event loop, such as each call of Django's `async_to_sync` has."""
-        pool, loop = super().for_caller(), asyncio.get_running_loop()
+        pool = super().for_caller()
+        loop = asyncio.get_running_loop()
         if pool._loop not in (None, loop):
             pool = type(self)(self._server, self._timeout, self._context)
         pool._loop = loop

@@ -60,7 +60,8 @@ class Declaration:
         return {"name": self.target_name, **_DEFAULTS.get(self.kind, {}), **self.fields, "task": task}
 
 
-_CELERY_TASK, _WORKFLOW = "celery.app.task.Task", "tocsin.workflows.definitions.Workflow"
+_CELERY_TASK = "celery.app.task.Task"
+_WORKFLOW = "tocsin.workflows.definitions.Workflow"
 _jobs: list[Declaration] = []
 
 
@@ -91,7 +92,8 @@ def job(
     fields |= {"name": name} if name else {}
     arguments = {key: value for key, value in (("args", list(args)), ("kwargs", dict(kwargs or {}))) if value}
     caller = sys._getframe(1)
-    file, line = caller.f_code.co_filename, caller.f_lineno
+    file = caller.f_code.co_filename
+    line = caller.f_lineno
 
     def declare(decorated: T) -> T:
         kind, target = _target_of(decorated)

@@ -125,7 +125,8 @@ def enqueue(connection: Any, body: Mapping[str, Any], sender: Sender) -> Any:
     """Store a start in the connection's transaction. For the sender of an AsyncClient, await the result."""
     from tocsin.model.workflow_id import fix_for
 
-    workflow_id, row_id = body.get("id"), str(uuid4())
+    workflow_id = body.get("id")
+    row_id = str(uuid4())
     if workflow_id is None:
         raise ValueError('a start in a transaction returns no run, so it needs an ID: pass id="order-7"')
     if fix := fix_for(workflow_id) if isinstance(workflow_id, str) else "pass a text":

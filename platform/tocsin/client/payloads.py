@@ -45,7 +45,9 @@ class WorkflowFailedError(ClientError):
         self, workflow_id: str, status: str, reason: str | None, error: str | None, traceback: object = None
     ) -> None:
         super().__init__(f"workflow {workflow_id} is {status}: {error or reason or 'unknown reason'}")
-        self.status, self.reason, self.error = status, reason, error
+        self.status = status
+        self.reason = reason
+        self.error = error
         self.traceback = traceback if isinstance(traceback, str) else None
         if self.traceback:
             self.add_note(f"In the worker:\n{self.traceback}")
@@ -143,9 +145,11 @@ def pass_on_warnings(run: Mapping[str, Any]) -> None:
 
 def warn(text: str) -> None:
     """Warn at the line that has called the client."""
-    frame, level = inspect.currentframe(), 1
+    frame = inspect.currentframe()
+    level = 1
     while frame and frame.f_globals.get("__name__", "").startswith("tocsin.client."):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level = level + 1
     warnings.warn(text, stacklevel=level)
 
 
@@ -288,7 +292,8 @@ def sealed_job(job: Mapping[str, Any], stored: Mapping[str, Any] | None = None) 
     """
     if not has_arguments_to_seal(job):
         return job
-    workflow, before = dict(job["task"]["workflow"]), (stored or {}).get("task", {}).get("workflow", {})
+    workflow = dict(job["task"]["workflow"])
+    before = (stored or {}).get("task", {}).get("workflow", {})
     new = sealed(workflow.get("args") or (), workflow.get("kwargs") or {})
     for name in ("args", "kwargs"):
         if workflow.get(name):

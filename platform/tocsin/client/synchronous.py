@@ -78,7 +78,9 @@ class Client:
         address = wire.server_of(server, token, profile)
         address.headers.update({"tocsin-team": team} if team else {})
         self.server = address.url
-        self._patience, self._timeout, self._answered = patience, timeout, answered
+        self._patience = patience
+        self._timeout = timeout
+        self._answered = answered
         self._last_pool = Pool(address, timeout)
 
     def __enter__(self) -> Self:
@@ -116,7 +118,8 @@ class Client:
         all_headers = wire.request_headers(method, body, headers or {})
         query = wire.without_empty(params or {}) or None  # an empty query would remove the query of the path
         timeout = self._timeout + waits
-        name, patience = f"{method} {self.server}{path}", wire.Patience(self._patience)
+        name = f"{method} {self.server}{path}"
+        patience = wire.Patience(self._patience)
         while True:
             try:
                 if substitute.current:
@@ -263,12 +266,11 @@ class Client:
         if isinstance(documents, Mapping):
             raise TypeError("apply takes a list of documents: write apply([document])")
         all_documents = list(map(wire.with_time_texts, documents))
-        applied, removed_names = Applied(), wire.as_list(remove)
+        applied = Applied()
+        removed_names = wire.as_list(remove)
         for start in range(0, max(len(all_documents), len(removed_names)), wire.BATCH):
-            batch, batch_removed = (
-                all_documents[start : start + wire.BATCH],
-                removed_names[start : start + wire.BATCH],
-            )
+            batch = all_documents[start : start + wire.BATCH]
+            batch_removed = removed_names[start : start + wire.BATCH]
             names = [document["name"] for document in batch]
             existing = self._call("POST", "/jobs/lookup", {"names": names}) if names else {"items": []}
             jobs = batches.jobs_to_apply(batch, existing["items"])
@@ -482,7 +484,8 @@ class Client:
         return self._change("runs", action, runs, reason)
 
     def _change(self, kind: str, action: str, names: Iterable[str], reason: str | None) -> Changed:
-        changed, all_names = Changed(), wire.as_list(names)
+        changed = Changed()
+        all_names = wire.as_list(names)
         for start in range(0, len(all_names), wire.BATCH):
             body = {"action": action, kind: all_names[start : start + wire.BATCH], "reason": reason}
             changed += Changed.model_validate(self._call("POST", f"/{kind}/batch", body))
@@ -531,12 +534,14 @@ class Client:
         to = now() + to if isinstance(to, timedelta) else to
         total = DelayedChange(count=0, more=False, unchanged={})
         for selection in batches.delayed_selections(task_ids, filters):
-            body, more = selection | ({"dueAt": wire.time_text(to)} if to else {}), True
+            body = selection | ({"dueAt": wire.time_text(to)} if to else {})
+            more = True
             while more:
                 result = DelayedChange.model_validate(
                     self._call("POST", f"/delayed-tasks/{action}", body, wire.ARGUMENTS)
                 )
-                total.count, more = total.count + result.count, result.more
+                total.count = total.count + result.count
+                more = result.more
                 total.unchanged |= result.unchanged
         return total
 
@@ -697,9 +702,14 @@ class Client:
         return payloads.outcome_of(run._workflow, ended)
 
     def start_workflows(
-        self, starts: Iterable[Start[R] | Mapping[str, Any]], *, if_running: IfRunning = None,
-        if_ended: IfEnded = None, tier: Tier = None, **options: Any,
-    ) -> list[WorkflowRun[R] | RefusedError]:  # fmt: skip
+        self,
+        starts: Iterable[Start[R] | Mapping[str, Any]],
+        *,
+        if_running: IfRunning = None,
+        if_ended: IfEnded = None,
+        tier: Tier = None,
+        **options: Any,
+    ) -> list[WorkflowRun[R] | RefusedError]:
         """Start many workflows, each independent of the others. Returns the run or the error of each, in order.
 
         A start is `pay.with_args(7)`, or the arguments of `start_workflow` by name:
@@ -862,7 +872,8 @@ class Client:
 
     def _create_batch(self, path: str, bodies: Sequence[object]) -> list[Any]:
         """Send a batch, and repeat it with the same key while the server asks to retry some of its items."""
-        name, patience = f"POST {self.server}{path}", wire.Patience(self._patience)
+        name = f"POST {self.server}{path}"
+        patience = wire.Patience(self._patience)
         headers = {"idempotency-key": str(uuid.uuid4())}
         results: list[Any] = []
         while True:

@@ -36,16 +36,28 @@ PAGE = 500  # items per page
 POLL = 20.0  # seconds that the server may hold a request
 # Arguments of the clients' methods, by the parameters and fields that the API names differently.
 ARGUMENTS = {
-    "from": "start", "to": "end", "zone": "time_zone", "label": "labels", "stamp": "stamps", "taskId": "task_id",
-    "taskIds": "task_ids", "nominalTime": "nominal_time", "max": "most", "dryRun": "dry_run", "dueAt": "to",
-    "filter/from": "start", "filter/to": "end", "filter/stamp": "stamps",
+    "from": "start",
+    "to": "end",
+    "zone": "time_zone",
+    "label": "labels",
+    "stamp": "stamps",
+    "taskId": "task_id",
+    "taskIds": "task_ids",
+    "nominalTime": "nominal_time",
+    "max": "most",
+    "dryRun": "dry_run",
+    "dueAt": "to",
+    "filter/from": "start",
+    "filter/to": "end",
+    "filter/stamp": "stamps",
     **{f"filter/{name}": name for name in ("task", "queue", "status")},
-}  # fmt: skip
+}
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
 _RETRY_STATUSES = frozenset({429, 502, 503, 504})
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 5.0  # seconds
 # Read timeouts of a stream with a deadline: below the 15 seconds after which the server sends an empty line.
-_MIN_READ_TIMEOUT, _MAX_READ_TIMEOUT = 0.1, 10.0
+_MIN_READ_TIMEOUT = 0.1
+_MAX_READ_TIMEOUT = 10.0
 _BROKEN = (httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError)
 
 
@@ -73,7 +85,8 @@ def server_of(server: str | None, token: str | None, name: str | None) -> Server
     The order is: the arguments, a profile selected by name, TOCSIN_API_URL and TOCSIN_TOKEN, the current profile.
     Raises ValueError for an invalid address or token.
     """
-    stored_profile, named = profile.load(name), name or read_variable("TOCSIN_PROFILE")
+    stored_profile = profile.load(name)
+    named = name or read_variable("TOCSIN_PROFILE")
     url_setting = None if named else read_variable("TOCSIN_API_URL")
     url = (server or url_setting or (stored_profile.server if stored_profile else DEFAULT_URL)).rstrip("/")
     host = host_of(url)
@@ -146,7 +159,8 @@ class StreamTimer:
     """Time limits of a stream that reconnects: `patience` for an unreachable server, `timeout` for the next item."""
 
     def __init__(self, patience: float, timeout: float | None) -> None:
-        self._patience, self._has_timed_out = patience, False
+        self._patience = patience
+        self._has_timed_out = False
         self._timeout, self._end = deadline(timeout)
         self.connected_at = self._reached_at = monotonic()
 

@@ -70,8 +70,10 @@ def read_proxies(environment: Mapping[str, str]) -> Proxies:
 
 def proxy_url_for(url: str) -> str | None:
     """Return the proxy of this process for a URL, as httpx would, which cannot read ranges in `NO_PROXY`."""
-    target, proxies = urlsplit(url), getproxies()
-    host, port = (target.hostname or "").removesuffix("."), target.port or _PORTS.get(target.scheme, 0)
+    target = urlsplit(url)
+    proxies = getproxies()
+    host = (target.hostname or "").removesuffix(".")
+    port = target.port or _PORTS.get(target.scheme, 0)
     for entry in proxies.get("no", "").lower().replace(",", " ").split():
         if _matches(re.sub(f"^(all|{target.scheme})://", "", entry), host, port):
             return None

@@ -41,7 +41,8 @@ DELIVERIES = 1000
 RELEASE_QUEUE_MS = 7 * 86_400_000
 
 # Queues in the app's broker, in which `tocsin_track.delay` parks tasks and revocations; it declares them as well.
-DELAYED, REVOKED = "tocsin.delayed", "tocsin.delayed.revoked"
+DELAYED = "tocsin.delayed"
+REVOKED = "tocsin.delayed.revoked"
 DELAYED_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
 
 
@@ -129,7 +130,8 @@ def consumed(
 ) -> list[str]:
     """Return the queues of a worker for these tiers, pools and kinds; an empty kind stands for all usual ones."""
     slots: list[int | str | None] = [None, *range(spread)] if spread > 1 else [None]
-    tiers, pools = list(tiers), list(pools)
+    tiers = list(tiers)
+    pools = list(pools)
     return [
         queue_name(tier, pool, slot, kind)
         for kind in kinds

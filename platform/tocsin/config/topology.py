@@ -201,7 +201,8 @@ def check_no_alarm(channel: Any) -> None:
     RabbitMQ blocks only a connection that publishes. The message is rolled back, so it does not count as unroutable.
     """
     connection = channel.connection
-    on_blocked, connection.on_blocked = connection.on_blocked, raise_blocked
+    on_blocked = connection.on_blocked
+    connection.on_blocked = raise_blocked
     try:
         type(channel).basic_publish(channel, Message(b""))  # that of the instance may wait for a confirm
         channel.tx_rollback()

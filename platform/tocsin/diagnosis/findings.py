@@ -29,7 +29,9 @@ class Kind(NamedTuple):
     fix: str
 
 
-E, W, N = Level.ERROR, Level.WARNING, Level.NOTE
+E = Level.ERROR
+W = Level.WARNING
+N = Level.NOTE
 KINDS: dict[str, Kind] = {
     "setting_unknown": Kind(W, "{remedy}"),
     "packages_overlap": Kind(W, "run `pip uninstall tocsin-client tocsin`, then install only tocsin"),

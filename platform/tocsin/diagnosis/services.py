@@ -82,7 +82,8 @@ def broker(cluster: Cluster) -> Iterator[Finding]:
             "broker_old", f"the broker is RabbitMQ {version or 'of an unknown version'}", wanted=minimum
         )
     if missing := topology.missing_rights(cluster.broker):
-        user, vhost = cluster.broker.userid or "guest", cluster.broker.virtual_host or "/"
+        user = cluster.broker.userid or "guest"
+        vhost = cluster.broker.virtual_host or "/"
         cluster.broker = None  # the checks of the queues would only repeat this
         detail = f"RabbitMQ refuses user {user} in virtual host {vhost}: {missing}"
         yield finding("broker_rights_missing", detail, user=user, vhost=vhost)

@@ -39,7 +39,8 @@ def archive(part: Part) -> Iterator[Finding]:
 
 def _is_stalled(archiver: Any) -> bool:
     """Return whether a complete segment waits for an idle archiver. Listing the segments needs special rights."""
-    size, overdue = archiver.segment_size, archiver.idle_time - timedelta(seconds=IDLE_SECONDS)
+    size = archiver.segment_size
+    overdue = archiver.idle_time - timedelta(seconds=IDLE_SECONDS)
     if archiver.last_file is None:
         # The first checkpoint writes to the log even on an idle server, and archive_timeout then ends that segment.
         if archiver.archive_timeout and overdue > archiver.checkpoint_timeout + archiver.archive_timeout:

@@ -26,7 +26,8 @@ _ANSWER_SECONDS = 2.0
 class EmbeddedBroker(EmbeddedServer):
     """Broker that runs as long as the `with` block, at most as long as this process."""
 
-    name, title = "broker", "the broker"
+    name = "broker"
+    title = "the broker"
 
     @property
     def url(self) -> str:

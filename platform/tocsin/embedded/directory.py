@@ -91,7 +91,9 @@ class EmbeddedServer(ABC):
     def __init__(
         self, data_dir: Path | None = None, *, port: int | None = None, start_timeout: float = 30.0
     ) -> None:
-        self._data_dir, self._requested_port, self._timeout = data_dir, port, start_timeout
+        self._data_dir = data_dir
+        self._requested_port = port
+        self._timeout = start_timeout
         self._home: Home | None = None
         self._server: SupervisedServer | None = None
         self.port = 0
@@ -121,7 +123,8 @@ class EmbeddedServer(ABC):
 
     def stop(self) -> None:
         """Stop the server and wait until its processes have ended."""
-        server, self._server = self._server, None
+        server = self._server
+        self._server = None
         if server is not None:
             server.stop()
         if self._home is not None:

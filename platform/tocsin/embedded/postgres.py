@@ -42,7 +42,8 @@ _ADDRESSES: Mapping[str, Setting] = {"listen_addresses": "127.0.0.1", "unix_sock
 class EmbeddedPostgres(EmbeddedServer):
     """PostgreSQL server that runs as long as the `with` block, at most as long as this process."""
 
-    name, title = "postgres", "PostgreSQL"
+    name = "postgres"
+    title = "PostgreSQL"
     DEFAULTS: ClassVar[Mapping[str, Setting]] = {
         "max_connections": 200,
         "log_timezone": "UTC",

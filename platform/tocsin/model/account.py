@@ -51,7 +51,8 @@ class Window(NamedTuple):
 
     def overlap(self, start: datetime, end: datetime) -> tuple[datetime, datetime] | None:
         """Return the part of the maintenance that is in this span."""
-        first, last = max(start, self.began_at), min(end, self.ended_at or end)
+        first = max(start, self.began_at)
+        last = min(end, self.ended_at or end)
         return (first, last) if first < last else None
 
 
@@ -123,7 +124,8 @@ def account_of(
     `due_at` counts unless the run has recorded its jitter. `may_wait`: the job has upstream jobs or a concurrency
     limit, so a run without entries is from an older release. `repairs` are the rows of its repairs.
     """
-    entries, start = run.account or (), run.created_at
+    entries = run.account or ()
+    start = run.created_at
     if entries and entries[0].get("wait") == WaitCause.JITTER:  # also the delay of a started workflow
         due_at = start = datetime.fromisoformat(entries[0]["until"])
         entries = entries[1:]
@@ -141,7 +143,9 @@ def account_of(
         times = (entry[name] and datetime.fromisoformat(entry[name]) for name in _ENDED_TIMES)
         ended = _Ended(entry["status"], entry["reason"], *times)
         executions.append(_execution(by, start, ends, ended, WaitCause.WORKER, maintenance))
-        by, start, ends = entry["again"], until, []
+        by = entry["again"]
+        start = until
+        ends = []
     last_wait = WaitCause.WORKER
     if run.started_at is None and run.finished_at is None:
         ends.append((_present_wait(run, ends), now))
@@ -195,9 +199,15 @@ def _execution(
     # A redriven run keeps the time of its earlier sending until a node sends it again.
     sent_at = run.fired_at if run.fired_at and run.fired_at >= start else None
     return Execution(
-        by=by, due_at=start, waits=list(_spans(start, ends, maintenance)), sent_at=sent_at,
-        started_at=run.started_at, finished_at=run.finished_at, status=run.status, reason=run.reason,
-    )  # fmt: skip
+        by=by,
+        due_at=start,
+        waits=list(_spans(start, ends, maintenance)),
+        sent_at=sent_at,
+        started_at=run.started_at,
+        finished_at=run.finished_at,
+        status=run.status,
+        reason=run.reason,
+    )
 
 
 def _spans(

@@ -71,7 +71,8 @@ def first_kept(
     """
     if not exceeds_window(policy, outage := now - oldest):
         return oldest
-    latest, horizon = schedules.latest_at_or_before(schedule, now, oldest) or oldest, now - retention
+    latest = schedules.latest_at_or_before(schedule, now, oldest) or oldest
+    horizon = now - retention
     if latest < horizon or is_dropped(policy, outage, has_newer=False):
         return None
     if is_dropped(policy, outage, has_newer=True):
@@ -92,7 +93,8 @@ def decide_catch_up(
     Excluded times never run. They form a gap of their own for each day, so a gap of dropped times ends before them.
     Jobs with different delays share the decision, so a time counts as due only when the whole `jitter` has passed.
     """
-    now, retention = now - jitter, retention - jitter
+    now = now - jitter
+    retention = retention - jitter
     has_exclusions = isinstance(schedule, schedules.CalendarSchedule) and schedule.exclusions is not None
     next_time = schedules.next_stop if has_exclusions else schedules.next_after
     if has_exclusions and schedules.excluded_times(schedule, scheduled_at, 1) is not None:

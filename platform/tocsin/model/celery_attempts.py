@@ -28,7 +28,8 @@ def with_set_attempts(job: dict[str, Any]) -> dict[str, Any]:
 
 def with_patched_attempts(patch: Mapping[str, Any], merged: dict[str, Any]) -> dict[str, Any]:
     """Return a merged job whose condition follows `maxAttempts` in the patch, unless the patch has `retryOn`."""
-    options, policy = set_options(patch), patch.get(_key(patch, "retryPolicy"))
+    options = set_options(patch)
+    policy = patch.get(_key(patch, "retryPolicy"))
     if "maxAttempts" not in options or not policy or _key(policy, "retryOn") in policy:
         return merged
     return _with_condition(merged, is_set=options["maxAttempts"] == DEFAULTS["maxAttempts"])
@@ -47,7 +48,8 @@ def _with_condition(job: dict[str, Any], *, is_set: bool) -> dict[str, Any]:
     match job.get("task"), job.get(policy_key):
         case {"celery": {"completion": "callback"}}, dict(policy):
             conditions_key = _key(policy, "retryOn")
-            conditions, excluded = policy.get(conditions_key, ()), policy.get(_key(policy, "noRetryOn"), ())
+            conditions = policy.get(conditions_key, ())
+            excluded = policy.get(_key(policy, "noRetryOn"), ())
         case _:
             return job
     if (

@@ -64,7 +64,8 @@ def keep_unlimited(document: JobDocument, current: Mapping[str, Any]) -> JobDocu
 
     For documents that do not list their limits: files of releases in which workflows had none contain such values.
     """
-    workflow, unused = document.task.workflow, unused_values(current)
+    workflow = document.task.workflow
+    unused = unused_values(current)
     if workflow is None or not unused:
         return document
     new_values = {"timeout": document.timeout_sec, "maxAttempts": document.retry_policy.max_attempts}

@@ -94,7 +94,8 @@ def decide_progress(
     The report is that of a duplicate if the new state has another holder.
     """
     before = attempt.delivery.of_message(token)
-    is_same_holder, was_running = report.holder == before.holder, before.state == "running"
+    is_same_holder = report.holder == before.holder
+    was_running = before.state == "running"
     is_alive = was_running and ((attempt.lease_end if before.has_lease else before.alive_until) or now) > now
     if report.sequence < before.sequence:
         return Verdict.DUPLICATE if report.state == "starting" else Verdict.ACCEPTED
@@ -106,10 +107,12 @@ def decide_progress(
         return AwaitedAttempt(delivery=delivery, deadline=deadline, lease_end=before.alive_until)
     if is_same_holder and before.state == "queued" and report.state != "starting":
         return Verdict.ACCEPTED
-    state, has_lease = "running" if report.state == "starting" else report.state, report.has_lease
+    state = "running" if report.state == "starting" else report.state
+    has_lease = report.has_lease
     if state == "received" and is_same_holder and was_running:
         # The worker's main process learns of a start later than the API.
-        state, has_lease = "running", before.has_lease
+        state = "running"
+        has_lease = before.has_lease
     is_redelivered = before.is_redelivered and is_same_holder and state == "running"
     has_lease = has_lease or is_redelivered
     deadline = now + report.delay + timeout
@@ -120,7 +123,8 @@ def decide_progress(
         and report.sequence == before.sequence
     ):
         deadline = attempt.deadline or deadline
-    deadline, lease_end = min(deadline, total_end or deadline), now + report.delay + report.lease
+    deadline = min(deadline, total_end or deadline)
+    lease_end = now + report.delay + report.lease
     if state != "running":
         lease_end = min(lease_end, deadline) if has_lease else deadline
     elif not has_lease:

@@ -34,19 +34,58 @@ from tocsin.schedules.values import duration_text
 _SEARCH = timedelta(days=366 * 5)  # how far back the previous scheduled time is searched
 _MICROSECOND = timedelta(microseconds=1)
 Code = Literal[
-    "on_time", "late_node", "late_worker", "running", "retrying", "failed", "cancelled", "overlap",
-    "queue_full", "replaced", "limit", "team_limit", "upstream", "excluded", "shifted", "clock_change",
-    "missed", "paused", "edited", "deleted", "before_start", "after_end", "not_a_time", "no_schedule",
-    "no_worker", "pool_full", "broker_down", "maintenance", "unowned", "not_due_yet", "beyond_history",
-    "caught_up", "late_unknown",
-]  # fmt: skip
+    "on_time",
+    "late_node",
+    "late_worker",
+    "running",
+    "retrying",
+    "failed",
+    "cancelled",
+    "overlap",
+    "queue_full",
+    "replaced",
+    "limit",
+    "team_limit",
+    "upstream",
+    "excluded",
+    "shifted",
+    "clock_change",
+    "missed",
+    "paused",
+    "edited",
+    "deleted",
+    "before_start",
+    "after_end",
+    "not_a_time",
+    "no_schedule",
+    "no_worker",
+    "pool_full",
+    "broker_down",
+    "maintenance",
+    "unowned",
+    "not_due_yet",
+    "beyond_history",
+    "caught_up",
+    "late_unknown",
+]
 # Codes for the causes that `tocsin run why` reports about a run that waits.
 _WAITING: dict[str, Code] = {
-    "backoff": "retrying", "cancelling": "cancelled", "scheduled_later": "not_due_yet", "maintenance": "maintenance",
-    "not_fired": "late_node", "shared_limit": "limit", "rate": "limit", "team_limit": "team_limit",
-    "overlap": "overlap", "no_worker": "no_worker", "workers_full": "pool_full", "broker_down": "broker_down",
-    "queued": "late_worker", "paused": "paused", "upstream": "upstream",
-}  # fmt: skip
+    "backoff": "retrying",
+    "cancelling": "cancelled",
+    "scheduled_later": "not_due_yet",
+    "maintenance": "maintenance",
+    "not_fired": "late_node",
+    "shared_limit": "limit",
+    "rate": "limit",
+    "team_limit": "team_limit",
+    "overlap": "overlap",
+    "no_worker": "no_worker",
+    "workers_full": "pool_full",
+    "broker_down": "broker_down",
+    "queued": "late_worker",
+    "paused": "paused",
+    "upstream": "upstream",
+}
 # Why a run was skipped, and how to avoid it; `{run}` is the earlier run.
 _SKIPPED: dict[str, tuple[Code, str, str | None]] = {
     Reason.OVERLAP: (
@@ -150,16 +189,20 @@ def _run(facts: Facts, run: RunFacts) -> Explanation:
         if never_ran:
             fix = " ".join(filter(None, (fix, _again(facts)))) or None
     elif run.status == RunStatus.CANCELLED:
-        code, answer = "cancelled", f"Cancelled: {run.error or 'on request'}."
+        code = "cancelled"
+        answer = f"Cancelled: {run.error or 'on request'}."
     elif run.status == RunStatus.FAILED:
         attempts = "1 attempt" if run.attempt == 1 else f"{run.attempt} attempts"
-        code, answer = "failed", f"Failed after {attempts}: {run.error or run.reason}"
+        code = "failed"
+        answer = f"Failed after {attempts}: {run.error or run.reason}"
         fix = _retry(facts, run)
     elif run.status == RunStatus.RUNNING:
-        code, answer = "running", f"Running: {run.worker or 'a worker'} executes attempt {run.attempt}."
+        code = "running"
+        answer = f"Running: {run.worker or 'a worker'} executes attempt {run.attempt}."
     elif len(run.account.executions) > 1:
         started_at = run.account.executions[-1].started_at or facts.now
-        code, answer = "on_time", f"Succeeded when it was run again at {facts.text(started_at)}."
+        code = "on_time"
+        answer = f"Succeeded when it was run again at {facts.text(started_at)}."
     else:
         code, answer = _punctuality(facts, run)
         fix = _LATE_FIXES.get(code)
@@ -323,14 +366,14 @@ def _missed(facts: Facts, gap: GapFacts, recorded: Step) -> Explanation:
     if due_at < facts.created_at:
         cause = f"the job was created at {facts.text(facts.created_at)}"
     elif halts and halts[0][0] - due_at <= LATE:
-        code, cause = "maintenance", f"maintenance was on until {facts.text(halts[0][1])}"
+        code = "maintenance"
+        cause = f"maintenance was on until {facts.text(halts[0][1])}"
     policy = f" (catchUp: {gap.catch_up})" if gap.catch_up else ""
-    dropped, advice = (
-        f"the job did not catch up every time{policy}",
-        " Set `catchUp: all` if every time is needed.",
-    )
+    dropped = f"the job did not catch up every time{policy}"
+    advice = " Set `catchUp: all` if every time is needed."
     if gap.catch_up == CatchUp.ALL:
-        dropped, advice = "it was older than the history by then", ""
+        dropped = "it was older than the history by then"
+        advice = ""
     return Explanation(
         code=code,
         answer=f"Missed: {cause}, and {dropped}.",
@@ -381,7 +424,8 @@ def _pause_steps(facts: Facts) -> tuple[Step, ...]:
 
 def _without_record(facts: Facts) -> Explanation:
     """Explain a time for which there is neither a run nor a gap."""
-    at, schedule = facts.at, facts.schedule
+    at = facts.at
+    schedule = facts.schedule
     if facts.deleted_at is not None and at >= facts.deleted_at:
         answer = f"Not run: the job was deleted at {facts.text(facts.deleted_at)}."
         return Explanation(code="deleted", answer=answer, steps=(Step(at=facts.deleted_at, text="deleted"),))

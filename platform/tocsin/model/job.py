@@ -204,7 +204,8 @@ class ServiceLevel(Document):
 
     @model_validator(mode="after")
     def _check_combination(self) -> ServiceLevel:
-        start, succeed = self.start_within_sec, self.succeed_within_sec
+        start = self.start_within_sec
+        succeed = self.succeed_within_sec
         if start is None and succeed is None:
             raise PydanticCustomError(
                 "service_level", "the service level is empty", {"fix": "set startWithin or succeedWithin"}
@@ -274,7 +275,8 @@ class _WorkflowId(str):
 
 def _is_named_by_workflow_id(document: dict[str, Any]) -> bool:
     """Return whether a document can be the job of a started workflow, whose name is the workflow's ID."""
-    name, task = document.get("name"), document.get("task")
+    name = document.get("name")
+    task = document.get("task")
     is_workflow = isinstance(task, dict) and task.get("workflow") is not None
     return is_workflow and document.get("schedule") is None and isinstance(name, str) and not fix_for(name)
 
@@ -348,7 +350,8 @@ class JobDocument(Document):
 
     @model_validator(mode="after")
     def _has_valid_key(self) -> JobDocument:
-        key, workflow = self.concurrency.key or "", self.task.workflow
+        key = self.concurrency.key or ""
+        workflow = self.task.workflow
         if key.startswith(" ") and (workflow is None or key != f" {workflow.name}"):
             raise PydanticCustomError(
                 "concurrency_key",

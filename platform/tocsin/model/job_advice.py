@@ -46,9 +46,14 @@ def job_warnings(job: Job) -> list[Problem]:
     """Return the warnings about a canonical job document."""
     ((kind, task),) = job["task"].items()
     warnings = chain(
-        _concurrency(job, kind), _catch_up(job), _retries(job, kind, task), _events(job, kind), _zone(job, task),
-        MODELS[kind].warnings(job, task), _variables(job, kind, task),
-    )  # fmt: skip
+        _concurrency(job, kind),
+        _catch_up(job),
+        _retries(job, kind, task),
+        _events(job, kind),
+        _zone(job, task),
+        MODELS[kind].warnings(job, task),
+        _variables(job, kind, task),
+    )
     return list(islice(warnings, _MAX_WARNINGS))
 
 
@@ -58,7 +63,8 @@ def _changed(job: Job, name: str) -> list[str]:
 
 
 def _concurrency(job: Job, kind: str) -> Iterator[Problem]:
-    changed, overlap = _changed(job, "concurrency"), job["concurrency"]["overlap"]
+    changed = _changed(job, "concurrency")
+    overlap = job["concurrency"]["overlap"]
     if "max" in changed and overlap == "allow":
         yield no_effect("concurrency/max", "with overlap: allow", "set overlap: queue, or remove max")
     if "queueLimit" in changed and ("key" in changed or "perMinute" in changed):

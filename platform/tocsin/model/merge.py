@@ -82,10 +82,12 @@ def merge(target: Any, patch: Any, *, spellings: bool = False, keeps_null: bool 
 
 def overlay(under: dict[str, Any], over: dict[str, Any], *, keeps_null: bool = False) -> dict[str, Any]:
     """Merge two jobs or parts of jobs. The kinds of the schedule and of the task are those of `over`."""
-    schedule, new_schedule = under.get("schedule"), over.get("schedule")
+    schedule = under.get("schedule")
+    new_schedule = over.get("schedule")
     if isinstance(schedule, dict) and isinstance(new_schedule, dict) and kinds_of(schedule):
         under = under | {"schedule": _without_old_kind(schedule, new_schedule)}
-    task, new_task = under.get("task"), over.get("task")
+    task = under.get("task")
+    new_task = over.get("task")
     if isinstance(task, dict) and isinstance(new_task, dict) and any(new_task.values()):
         under = under | {"task": {kind: task[kind] for kind in new_task if kind in task}}
         match task, new_task:
@@ -104,7 +106,8 @@ def overlay(under: dict[str, Any], over: dict[str, Any], *, keeps_null: bool = F
 
 def merge_job(document: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:
     """Apply a patch to a canonical job document."""
-    merged, limit = overlay(document, patch), patch.get("concurrency")
+    merged = overlay(document, patch)
+    limit = patch.get("concurrency")
     if isinstance(limit, dict) and not limit.get("max"):
         # The stored `max` must not bring back an overlap policy that the patch removes.
         merged["concurrency"].setdefault("overlap", "queue" if merged["concurrency"].get("key") else "allow")

@@ -74,7 +74,8 @@ class Notice:
 
 def message(notice: Notice, console: str = "") -> dict[str, Any]:
     """Return the body of a message about a notice; `console` is the console's URL, if there is one."""
-    title, error = _line(_title(notice), MAX_TITLE_BYTES), _line(notice.error or "", MAX_ERROR_BYTES)
+    title = _line(_title(notice), MAX_TITLE_BYTES)
+    error = _line(notice.error or "", MAX_ERROR_BYTES)
     scheduled_at = None if notice.kind == "pause" else notice.stands_for or notice.scheduled_at
     page = f"jobs/{format_job_id(notice.job_id)}"
     if notice.kind in _KINDS_WITH_RUN:
@@ -94,11 +95,18 @@ def message(notice: Notice, console: str = "") -> dict[str, Any]:
         lines = [title, f"{notice.names[0]}{scheduled}:", _output_text(notice.error or "")]
         text = "\n".join(filter(None, [*lines, _extent(notice, room), url]))
     return {
-        "key": notice.key, "action": notice.action, "cause": notice.cause, "count": notice.count,
-        "jobs": list(notice.names), "title": title, "text": text, "error": error or None,
-        "scheduledAt": scheduled_at and scheduled_at.isoformat().replace("+00:00", "Z"), "url": url or None,
+        "key": notice.key,
+        "action": notice.action,
+        "cause": notice.cause,
+        "count": notice.count,
+        "jobs": list(notice.names),
+        "title": title,
+        "text": text,
+        "error": error or None,
+        "scheduledAt": scheduled_at and scheduled_at.isoformat().replace("+00:00", "Z"),
+        "url": url or None,
         "closeReasons": dict(notice.close_reasons),
-    }  # fmt: skip
+    }
 
 
 def _title(notice: Notice) -> str:
@@ -177,10 +185,18 @@ def sample_message(channel: str, console: str = "") -> dict[str, Any]:
     """Return the body that a manual run of a channel sends."""
     text = f"Test message of the channel {channel}."
     return {
-        "key": "test", "action": "open", "cause": "test", "count": 0, "jobs": [],
-        "title": _cut(text, MAX_TITLE_BYTES), "text": text, "error": None, "scheduledAt": None,
-        "url": console or None, "closeReasons": {},
-    }  # fmt: skip
+        "key": "test",
+        "action": "open",
+        "cause": "test",
+        "count": 0,
+        "jobs": [],
+        "title": _cut(text, MAX_TITLE_BYTES),
+        "text": text,
+        "error": None,
+        "scheduledAt": None,
+        "url": console or None,
+        "closeReasons": {},
+    }
 
 
 def escaped_for_slack(body: Mapping[str, Any]) -> dict[str, Any]:

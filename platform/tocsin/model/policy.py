@@ -271,7 +271,9 @@ def grant(
     that the team's quota still allows. Once a run of a limit has to wait, all later ones of the same limit wait as
     well: otherwise runs with a lower maximum would never start.
     """
-    running, recent, blocked = Counter(live), Counter(begun), set()
+    running = Counter(live)
+    recent = Counter(begun)
+    blocked = set()
     granted: list[WaitingRun] = []
     new_permits = 0
     for run in sorted(waiting, key=lambda run: (not run.has_permit, run.rank)):

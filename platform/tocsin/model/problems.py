@@ -29,18 +29,27 @@ from tocsin.schedules.values import duration_text
 
 LIMIT = 50  # maximum problems in one response
 # Fields that users often write at the wrong level or under another name, with the right place.
-_HOMES = {key.lower(): f"`schedule`, as `{key}`" for key in SCHEDULE_KEYS} | dict.fromkeys(KINDS, "`task`") | {
-    "tz": "`schedule`, as `timeZone`",
-    "url": "`task`, as `http: {url: …}`", "image": "`task`, as `docker: {image: …}`",
-    "tags": "`labels`, as `key: value`",
-}  # fmt: skip
+_HOMES = (
+    {key.lower(): f"`schedule`, as `{key}`" for key in SCHEDULE_KEYS}
+    | dict.fromkeys(KINDS, "`task`")
+    | {
+        "tz": "`schedule`, as `timeZone`",
+        "url": "`task`, as `http: {url: …}`",
+        "image": "`task`, as `docker: {image: …}`",
+        "tags": "`labels`, as `key: value`",
+    }
+)
 # Names of other schedulers for fields that have another name here.
 _SYNONYMS = {
-    **dict.fromkeys(("retries", "maxretries", "attempts", "tries"), "maxattempts"), "environment": "env",
-    **dict.fromkeys(("concurrencypolicy", "overlappolicy"), "overlap"), "verb": "method", "payload": "body",
-    "finishwithin": "succeedwithin", **dict.fromkeys(("dependson", "needs", "requires", "upstream"), "after"),
+    **dict.fromkeys(("retries", "maxretries", "attempts", "tries"), "maxattempts"),
+    "environment": "env",
+    **dict.fromkeys(("concurrencypolicy", "overlappolicy"), "overlap"),
+    "verb": "method",
+    "payload": "body",
+    "finishwithin": "succeedwithin",
+    **dict.fromkeys(("dependson", "needs", "requires", "upstream"), "after"),
     **dict.fromkeys(("sla", "slo"), "servicelevel"),
-}  # fmt: skip
+}
 _BOUNDS = ("gt", "ge", "lt", "le")
 _PATTERNS = {
     "name": "use letters, digits, `.`, `_` and `-`, a letter or digit first and last, and at most 128 characters",
@@ -179,7 +188,8 @@ def _fix(
 
 def _instead(path: Sequence[str | int], model: type[BaseModel], raw: Any) -> str:
     """Return a fix for an unknown field: a similar one at the same level, or the level where it belongs."""
-    name, parent = _name(path), tuple(path[:-1])
+    name = _name(path)
+    parent = tuple(path[:-1])
     if not parent and issubclass(model, JobDocument) and (home := _HOMES.get(name.lower())):
         return f"move it to {home}"
     normalized = re.sub(r"[-_ ]", "", name.lower())
@@ -196,7 +206,8 @@ def _instead(path: Sequence[str | int], model: type[BaseModel], raw: Any) -> str
     if not similar:
         return f"remove {name}"
     locations = paths_by_name[similar[0]]
-    field_names, note = next(iter(locations.values())), ""
+    field_names = next(iter(locations.values()))
+    note = ""
     if "retries" in name.lower() and field_names == "maxAttempts":
         value = _value_at(path, raw)
         field_names += f": {min(max(value, 0) + 1, 100)}" if type(value) is int else ""
@@ -218,7 +229,8 @@ def _places(
     """Yield the path and name of every field; below `task` only of the kind that the input contains, if any."""
     yield from ((above, name) for name in _fields(model, ()))
     for name, field in model.model_fields.items():
-        inner, key = _model_in(field.annotation), field.alias or name
+        inner = _model_in(field.annotation)
+        key = field.alias or name
         value = raw.get(key) if isinstance(raw, dict) else None
         if inner and (value is not None or model is not Task or not raw):
             yield from _places(inner, value, (*above, key))

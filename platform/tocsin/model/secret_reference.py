@@ -64,7 +64,8 @@ def mentions(value: Any) -> bool:
 
 def texts_with_braces(value: Any) -> list[str]:
     """Return the texts of a JSON document that may contain a reference or a template variable."""
-    texts, pending = [], [value]
+    texts = []
+    pending = [value]
     for item in pending:
         if isinstance(item, str):
             if "{" in item:

@@ -9,8 +9,10 @@ from tocsin.model.account import Account, WaitCause, Window
 from tocsin.model.status import RunStatus
 
 # Any other verdict is the cause of a breach.
-KEPT, EXCUSED = "kept", "excused"
-MISSED, LATE_NODE = "missed", "late_node"
+KEPT = "kept"
+EXCUSED = "excused"
+MISSED = "missed"
+LATE_NODE = "late_node"
 _CAUSES = {
     WaitCause.NODE: LATE_NODE,
     WaitCause.CREATION: LATE_NODE,

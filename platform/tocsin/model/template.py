@@ -64,7 +64,8 @@ def check_template(text: str, at: str | None = None) -> None:
     """Raise PydanticCustomError for an unknown variable; `at` is the field inside the value."""
     end = 0
     for variable in variables(text):
-        name, end = variable.name[:80], variable.end
+        name = variable.name[:80]
+        end = variable.end
         if name not in NAMES and name != _BRACES:
             near = difflib.get_close_matches(name, NAMES, n=1)
             fix = "write {{ " + near[0] + " }}" if near else f"write one of {', '.join(NAMES)}"
@@ -143,7 +144,8 @@ def fill(text: str, values: Mapping[str, str], encode: Callable[[str], str] = st
     """Replace the variables in the text. Raises KeyError for a name that is not in `values`."""
     if "{{" not in text:
         return text
-    parts, end = [], 0
+    parts = []
+    end = 0
     for variable in variables(text):
         value = "{{" if variable.name == _BRACES else values[variable.name]
         parts += [text[end : variable.start], encode(value)]
@@ -176,7 +178,8 @@ class RunValues(dict[str, str]):
         schedule: Mapping[str, Any] | None = None,
     ) -> None:
         self._schedule = schedule
-        self._scheduled_at, self._time_zone = scheduled_at or key.scheduled_at, time_zone
+        self._scheduled_at = scheduled_at or key.scheduled_at
+        self._time_zone = time_zone
         super().__init__(
             runId=str(key), attempt=str(attempt), jobName=job_name, nominalTime=_utc_text(self._scheduled_at)
         )

@@ -119,7 +119,8 @@ class Facts:
 
     def text(self, at: datetime) -> str:
         """Return a time in the job's zone, with the date unless it is the day of `self.at`."""
-        local, day = wall(self.zone, at), wall(self.zone, self.at)
+        local = wall(self.zone, at)
+        day = wall(self.zone, self.at)
         clock = f"{local:%H:%M:%S}" if local.second else f"{local:%H:%M}"
         return clock if local.date() == day.date() else f"{local:%Y-%m-%d} {clock}"
 

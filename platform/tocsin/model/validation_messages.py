@@ -16,8 +16,15 @@ _WRONG_TYPE = "{kind} is not allowed here"
 _DETAILS = {
     **dict.fromkeys(
         (
-            "string_type", "int_type", "float_type", "bool_type", "dict_type", "model_type", "model_attributes_type",
-            "tuple_type", "list_type",
+            "string_type",
+            "int_type",
+            "float_type",
+            "bool_type",
+            "dict_type",
+            "model_type",
+            "model_attributes_type",
+            "tuple_type",
+            "list_type",
         ),
         _WRONG_TYPE,
     ),
@@ -35,7 +42,7 @@ _DETAILS = {
     "string_unicode": "{name} contains an invalid character",
     "missing": "{name} is missing",
     "extra_forbidden": "unknown field {name}",
-}  # fmt: skip
+}
 FIXES = {
     "missing": "add {name}",
     "string_type": "write a text; in YAML, put it in quotes",

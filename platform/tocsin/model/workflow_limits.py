@@ -88,7 +88,8 @@ def as_file(job: dict[str, Any]) -> dict[str, Any]:
     workflow = _workflow(job)
     if workflow is None:
         return job
-    limits, unused = workflow.get("limits", []), unused_values(job)
+    limits = workflow.get("limits", [])
+    unused = unused_values(job)
     file = {**job, "task": {"workflow": {key: value for key, value in workflow.items() if key != "limits"}}}
     # Without its empty lists, the policy cannot be mistaken for one that an earlier release has printed.
     policy = {key: value for key, value in job.get("retryPolicy", {}).items() if value != []}

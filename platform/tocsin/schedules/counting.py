@@ -32,7 +32,8 @@ def has_whole_seconds(parts: Parts) -> bool:
 
 def count_seconds(parts: Parts, first: datetime, last: datetime) -> int:
     """Count the times from `first`, which is one of them, to `last`. `start` and `end` are not applied."""
-    low, high = (first - EPOCH) // _SECOND, (last - EPOCH) // _SECOND + 1
+    low = (first - EPOCH) // _SECOND
+    high = (last - EPOCH) // _SECOND + 1
     spend(len(parts) * (3 + (high - low) // 10_000))
     bits = 0
     for part in parts:
@@ -63,7 +64,8 @@ def _cron_bits(plan: CronPlan, low: int, high: int) -> int:
             if period.end <= low or period.start >= high:
                 continue
             # Only the first time of a period can be one that the clock skipped, or follow times that it repeats.
-            first, end = next_second(plan, max(low, period.start)), min(high, period.end)
+            first = next_second(plan, max(low, period.start))
+            end = min(high, period.end)
             if first is not None and first < end:
                 bits |= (1 | _local_bits(plan.table, first + period.offset, end + period.offset)) << (
                     first - low

@@ -32,8 +32,13 @@ ALIASES = {
 _DAYS = (DAY_OF_MONTH, DAY_OF_WEEK)
 _LENGTHS = (28, 29, 30, 31)
 MONTH_LENGTHS = {1: (31,), 2: (28, 29), 3: (31,), 4: (30,), 5: (31,), 6: (30,)} | {
-    7: (31,), 8: (31,), 9: (30,), 10: (31,), 11: (30,), 12: (31,),
-}  # fmt: skip
+    7: (31,),
+    8: (31,),
+    9: (30,),
+    10: (31,),
+    11: (30,),
+    12: (31,),
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -186,7 +191,8 @@ def _minutes_of_day(minutes: int, hours: int) -> tuple[int, ...]:
 
 def _day_mask(day: Field, weekday: Field, length: int, first: int, either: bool) -> int:
     """Return the matching days as bits 1..length, for a month whose 1st is weekday `first`."""
-    mask, special = 0, _special_days(day, length, first)
+    mask = 0
+    special = _special_days(day, length, first)
     for number in range(1, length + 1):
         name = (first + number - 1) % 7
         by_day = bool((day.mask | special) >> number & 1)

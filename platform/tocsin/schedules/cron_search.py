@@ -29,7 +29,10 @@ _LENGTHS = (0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 
 def next_second(plan: CronPlan, second: int) -> int | None:
     """Return the first firing second >= `second`, ignoring the schedule's bounds; None if there is none."""
-    table, zone, once, after_gap = plan.table, plan.zone, plan.once, plan.after_gap
+    table = plan.table
+    zone = plan.zone
+    once = plan.once
+    after_gap = plan.after_gap
     number = second >> SHIFT
     starts, periods = zone.chunks.get(number) or zone.chunk(number)
     index = bisect_right(starts, second) - 1
@@ -43,13 +46,15 @@ def next_second(plan: CronPlan, second: int) -> int | None:
             fire = begin + -begin % table.resolution - offset
             if second <= fire:
                 if not searched_from <= high <= match:
-                    searched_from, match = high, next_reading(table, high)
+                    searched_from = high
+                    match = next_reading(table, high)
                 if match < begin:
                     return fire
         if once and high > low:
             low = high
         if not searched_from <= low <= match:
-            searched_from, match = low, next_reading(table, low)
+            searched_from = low
+            match = next_reading(table, low)
         if match < end + offset:
             return match - offset
         if end > last or match >= _NEVER:
@@ -71,7 +76,8 @@ def next_reading(table: CronTable, low: int) -> int:
     """
     day, remainder = divmod(low, _DAY)
     if table.every_day or next_day(table, day) == day:
-        minutes, seconds = table.minutes, table.seconds
+        minutes = table.minutes
+        seconds = table.seconds
         minute, second = divmod(remainder, 60)
         at = bisect_left(minutes, minute)
         if at < len(minutes):
@@ -91,14 +97,18 @@ def next_day(table: CronTable, day: int) -> int:
     if ordinal > _LAST_DAY:
         return _NEVER
     at = date.fromordinal(ordinal)
-    year, month, number = at.year, at.month, at.day
+    year = at.year
+    month = at.month
+    number = at.day
     last_year = min(year + _DAY_SEARCH_YEARS, 9999)
     while True:
         next_month = table.next_month[month]
         if next_month != month:
-            month, number = next_month, 1
+            month = next_month
+            number = 1
             if next_month == 0:
-                year, month = year + 1, table.next_month[1]
+                year = year + 1
+                month = table.next_month[1]
                 if year > last_year:
                     return _NEVER
         first = date(year, month, 1).toordinal()
@@ -107,4 +117,5 @@ def next_day(table: CronTable, day: int) -> int:
         left = table.day_masks[_LENGTHS[month] + leap - 28][first % 7] >> number
         if left:
             return first + number - 1 + (left & -left).bit_length() - 1 - _EPOCH_DAY
-        month, number = month + 1, 1
+        month = month + 1
+        number = 1

@@ -57,7 +57,9 @@ def describe(schedule: Schedule) -> str:
 
 
 def _cron(table: CronTable, zone: str) -> str:
-    days, interval, clock_times = _days(table), _interval(table), _clock_times(table)
+    days = _days(table)
+    interval = _interval(table)
+    clock_times = _clock_times(table)
     times = clock_times or interval or _times(table)
     if days:
         return f"{times} {days}, {zone}"
@@ -107,11 +109,20 @@ def _interval(table: CronTable) -> str:
     """Return `every 20 minutes` if the times divide the whole day evenly from midnight on; otherwise empty."""
     seconds, minutes, hours = (field.values() for field in table.fields[:3])
     if seconds != (0,):
-        unit, values, size, all_day = "second", seconds, 60, len(table.minutes) == 24 * 60
+        unit = "second"
+        values = seconds
+        size = 60
+        all_day = len(table.minutes) == 24 * 60
     elif minutes != (0,):
-        unit, values, size, all_day = "minute", minutes, 60, len(hours) == 24
+        unit = "minute"
+        values = minutes
+        size = 60
+        all_day = len(hours) == 24
     else:
-        unit, values, size, all_day = "hour", hours, 24, True
+        unit = "hour"
+        values = hours
+        size = 24
+        all_day = True
     if all_day and len(values) == size:
         return f"every {unit}"
     step = _even_step(values, size)

@@ -51,7 +51,8 @@ _MAX_SEARCH_SPAN = timedelta(days=50 * 366)
 _CACHED_DAYS = 4
 _STEP_SECONDS = 50 * 86400  # a search costs one more step for each such distance
 # Exclusions are evaluated between these instants.
-_EARLIEST, _LATEST = datetime(YEARS[0], 1, 1, tzinfo=UTC), datetime(YEARS[-1], 12, 29, tzinfo=UTC)
+_EARLIEST = datetime(YEARS[0], 1, 1, tzinfo=UTC)
+_LATEST = datetime(YEARS[-1], 12, 29, tzinfo=UTC)
 
 
 def next_after(schedule: Schedule, instant: datetime) -> datetime | None:
@@ -73,7 +74,8 @@ def next_after(schedule: Schedule, instant: datetime) -> datetime | None:
     if schedule.start is not None:
         micros = max(micros, to_micros(schedule.start) - 1)
     if isinstance(schedule, EverySchedule):
-        step, anchor = schedule.interval // _MICROSECOND, to_micros(schedule.anchor)
+        step = schedule.interval // _MICROSECOND
+        anchor = to_micros(schedule.anchor)
         next_micros = anchor + ((micros - anchor) // step + 1) * step
     else:
         next_micros = to_micros(schedule.instant)
@@ -117,7 +119,8 @@ def latest_at_or_before(schedule: Schedule, instant: datetime, not_before: datet
     `every` and `at`: constant work. Cron: at most about 80 forward searches, however frequent the schedule.
     """
     if isinstance(schedule, CronSchedule):
-        upper, floor = to_micros(instant) // 1_000_000, to_micros(not_before) // 1_000_000 + 1
+        upper = to_micros(instant) // 1_000_000
+        floor = to_micros(not_before) // 1_000_000 + 1
         latest_second = _latest(lambda second: _next_cron(schedule, second), floor, upper, 60)
         return None if latest_second is None else EPOCH + timedelta(seconds=latest_second)
     if isinstance(schedule, CalendarSchedule):
@@ -125,7 +128,8 @@ def latest_at_or_before(schedule: Schedule, instant: datetime, not_before: datet
     spend(1)
     upper = to_micros(instant if schedule.end is None else min(instant, schedule.end))
     if isinstance(schedule, EverySchedule):
-        step, anchor = schedule.interval // _MICROSECOND, to_micros(schedule.anchor)
+        step = schedule.interval // _MICROSECOND
+        anchor = to_micros(schedule.anchor)
         latest = anchor + (upper - anchor) // step * step
     else:
         latest = to_micros(schedule.instant)
@@ -143,12 +147,14 @@ def _latest(next_fire: Callable[[int], int | None], floor: int, upper: int, reac
     if floor > upper:
         return None
     # Double the search range until it contains a scheduled time, then bisect the remaining interval.
-    best, high = None, upper + 1
+    best = None
+    high = upper + 1
     while best is None and high > floor:
         low = max(upper - reach, floor)
         best = next_fire(low)
         if best is None or best > upper:
-            best, high = None, low
+            best = None
+            high = low
         reach *= 2
     if best is None:
         return None
@@ -181,7 +187,8 @@ def count_between(schedule: Schedule, after: datetime, upto: datetime, limit: in
     if isinstance(schedule, AtSchedule):
         total = int(latest_at_or_before(schedule, upto, after) is not None)
     elif isinstance(schedule, EverySchedule):
-        first, last = next_after(schedule, after), latest_at_or_before(schedule, upto, after)
+        first = next_after(schedule, after)
+        last = latest_at_or_before(schedule, upto, after)
         total = 0 if first is None or last is None else (last - first) // schedule.interval + 1
     elif after.tzinfo is None or upto.tzinfo is None:
         raise ValueError("a naive datetime is ambiguous; add a time zone")
@@ -212,7 +219,8 @@ def _count_allowed(
 ) -> int:
     total = 0
     while total <= limit and (first := _next_allowed(schedule, after)) is not None and first <= upto:
-        day, after = local_day(schedule.time_zone, first), first
+        day = local_day(schedule.time_zone, first)
+        after = first
         total += 1
         if exclusions.shift is None and not is_affected(exclusions, day):
             after = max(first, min(upto, end_of(schedule.time_zone, day) - _MICROSECOND))
@@ -258,7 +266,8 @@ def _next_with_shift(
     spend(1)
     if to_micros(instant) > to_micros(_LATEST):
         return None
-    day, first = local_day(schedule.time_zone, max(instant, _EARLIEST)), None
+    day = local_day(schedule.time_zone, max(instant, _EARLIEST))
+    first = None
     for _ in range(_MAX_EXCLUSIONS):
         if time := next((time for time in _times_on(schedule, exclusions, day) if time > instant), None):
             return time
@@ -302,7 +311,8 @@ def _times_on(schedule: CalendarSchedule, exclusions: Exclusions, day: date) -> 
         return times
     if is_closed(exclusions, day):
         return {}
-    zone, is_open = schedule.time_zone, not is_affected(exclusions, day)
+    zone = schedule.time_zone
+    is_open = not is_affected(exclusions, day)
     times = {t: t for t in _unshifted_on(schedule, day) if is_open or not excluded_at(exclusions, zone, t)}
     # A time that reaches this day passes the nearer days at the same time of day, so only the nearest one is moved.
     moved_already = set()
@@ -325,7 +335,8 @@ def _unshifted_on(schedule: CalendarSchedule, day: date) -> list[datetime]:
     """Return the times that the parts name on a local day, excluded or not."""
     if day.year not in YEARS:
         return []
-    before, end = first_moment(schedule.time_zone, day) - _MICROSECOND, end_of(schedule.time_zone, day)
+    before = first_moment(schedule.time_zone, day) - _MICROSECOND
+    end = end_of(schedule.time_zone, day)
     times = []
     for part in schedule.parts:
         time = next_after(part, before)

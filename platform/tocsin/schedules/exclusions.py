@@ -92,7 +92,8 @@ def _items(name: str, value: object) -> list[object]:
 def _weekdays(item: object) -> list[int]:
     """Return the days of `sat`, `Saturday`, or a range such as `sat-sun` or `fri..mon`."""
     days = [_WEEKDAY_NUMBERS.get(name.strip()) for name in str(item).lower().replace("..", "-").split("-", 1)]
-    first, last = days[0], days[-1]
+    first = days[0]
+    last = days[-1]
     if first is None or last is None:
         raise ScheduleError(
             code="invalid_choice",

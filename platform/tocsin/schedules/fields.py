@@ -162,7 +162,9 @@ def _plain_item(kind: FieldKind, item: str, *, sole: bool) -> tuple[int, str]:
         raise refusals.syntax(kind, item)
     step = _step(kind, item, match[3])
     if match[1] == "*":
-        low, high, normal = kind.low, kind.star_high, "*"
+        low = kind.low
+        high = kind.star_high
+        normal = "*"
     else:
         refusals.refuse_beyond(kind, item, match[1], match[2], match[3])
         low = _value(kind, match[1])

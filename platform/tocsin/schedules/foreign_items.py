@@ -24,22 +24,28 @@ def refuse_foreign_item(field: str, item: str, low: int, high: int) -> None:
     """Raise Correctable if an item belongs to another dialect; `low` and `high` are the field's limits."""
     detail = instead = note = ""
     if item == "?":
-        detail, instead = "`?` means any day in Quartz", "*"
+        detail = "`?` means any day in Quartz"
+        instead = "*"
         note = ", and count weekdays from 0 = Sunday, or use names such as `mon`"
     elif match := _HASHED.fullmatch(item):
         detail = f"`{item[0].upper()}` means a value chosen by the scheduler"
         instead = _picked(zlib.crc32(item.encode()), match, low, 28 if field == "dayOfMonth" else high)
         note = _SPREAD
     elif field == "dayOfMonth" and item == "wl":
-        detail, instead = "`WL` has the letters in another order", "LW"
+        detail = "`WL` has the letters in another order"
+        instead = "LW"
     elif field == "dayOfMonth" and (match := _WEEKDAY_FIRST.fullmatch(item)):
-        detail, instead = f"`{item.upper()}` has the letter first", f"{match[1]}W"
+        detail = f"`{item.upper()}` has the letter first"
+        instead = f"{match[1]}W"
     elif field == "dayOfMonth" and (match := _UNTIL_LAST.fullmatch(item)):
-        detail, instead = "`L` cannot end a range", f"{match[1]}-31"
+        detail = "`L` cannot end a range"
+        instead = f"{match[1]}-31"
     elif field == "dayOfWeek" and (match := _LAST_FIRST.fullmatch(item)):
-        detail, instead = f"`{item}` has the letter first", f"{match[1]}L"
+        detail = f"`{item}` has the letter first"
+        instead = f"{match[1]}L"
     elif field == "dayOfWeek" and item == "l":
-        detail, instead = "`L` alone does not specify a weekday", "6L"
+        detail = "`L` alone does not specify a weekday"
+        instead = "6L"
         note = " for the last Saturday of the month, or `6` for every Saturday"
     if instead:
         raise Correctable(code="cron_dialect", field=field, detail=detail, instead=instead, note=note)

@@ -277,7 +277,8 @@ def _at(value: object, common: _Common, *, zoned: bool) -> Schedule:
     if value_time.utcoffset() is not None or not zoned:
         _refuse_clock_change_fields("at", common)
         return AtSchedule(instant=instant("at", value_time), **common)
-    gap, fold = common["gap"], common["fold"]
+    gap = common["gap"]
+    fold = common["fold"]
     resolved = resolve_wall(
         zone_named(common["time_zone"]), value_time.replace(tzinfo=None), gap=gap, fold=fold
     )

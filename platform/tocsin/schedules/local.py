@@ -22,7 +22,8 @@ def resolve_wall(zone: Zone, wall: datetime, *, gap: Gap | None, fold: Fold | No
     because one job cannot have two times.
     """
     since = wall - _NAIVE_EPOCH
-    reading, micros = since.days * _DAY + since.seconds, since.microseconds
+    reading = since.days * _DAY + since.seconds
+    micros = since.microseconds
     shown = [
         period
         for period in _periods_near(zone, reading)
@@ -65,7 +66,8 @@ def _after_gap(zone: Zone, reading: int, wall: datetime, gap: Gap | None) -> dat
 
 def _periods_near(zone: Zone, reading: int) -> list[Period]:
     """Return the periods within two days of a local time, in order and without duplicates."""
-    low, high = (reading - 2 * _DAY) >> SHIFT, (reading + 2 * _DAY) >> SHIFT
+    low = (reading - 2 * _DAY) >> SHIFT
+    high = (reading + 2 * _DAY) >> SHIFT
     periods = [period for number in range(low, high + 1) for period in zone.chunk(number)[1]]
     # At a chunk's edge a period appears twice; the earlier entry is cut where the next begins.
     return [

@@ -9,21 +9,47 @@ from collections.abc import Iterable
 _OFFSET = re.compile(r"(?:utc|gmt|z)? *([+-]) *([0-9]{1,2})(?::?([0-5][0-9]))?", re.I)
 # Zones without clock changes, by minutes east of UTC.
 _PLACES = {
-    210: "Asia/Tehran", 270: "Asia/Kabul", 330: "Asia/Kolkata", 345: "Asia/Kathmandu", 390: "Asia/Yangon",
-    525: "Australia/Eucla", 570: "Australia/Darwin", -570: "Pacific/Marquesas",
-}  # fmt: skip
+    210: "Asia/Tehran",
+    270: "Asia/Kabul",
+    330: "Asia/Kolkata",
+    345: "Asia/Kathmandu",
+    390: "Asia/Yangon",
+    525: "Australia/Eucla",
+    570: "Australia/Darwin",
+    -570: "Pacific/Marquesas",
+}
 _ABBREVIATIONS = {
-    "z": ("UTC",), "zulu time": ("UTC",), "pst": ("America/Los_Angeles",), "pdt": ("America/Los_Angeles",),
-    "pt": ("America/Los_Angeles",), "mdt": ("America/Denver",), "mt": ("America/Denver",),
-    "cst": ("America/Chicago", "Asia/Shanghai"), "cdt": ("America/Chicago",), "ct": ("America/Chicago",),
-    "edt": ("America/New_York",), "et": ("America/New_York",), "akst": ("America/Anchorage",),
-    "brt": ("America/Sao_Paulo",), "bst": ("Europe/London",), "west": ("Europe/Lisbon",),
-    "cest": ("Europe/Berlin", "Europe/Paris"), "mez": ("Europe/Berlin",), "mesz": ("Europe/Berlin",),
-    "eest": ("Europe/Athens", "Europe/Helsinki"), "msk": ("Europe/Moscow",),
-    "ist": ("Asia/Kolkata", "Europe/Dublin", "Asia/Jerusalem"), "jst": ("Asia/Tokyo",), "kst": ("Asia/Seoul",),
-    "hkt": ("Asia/Hong_Kong",), "sgt": ("Asia/Singapore",), "aest": ("Australia/Sydney",),
-    "aedt": ("Australia/Sydney",), "nzst": ("Pacific/Auckland",), "nzdt": ("Pacific/Auckland",),
-}  # fmt: skip
+    "z": ("UTC",),
+    "zulu time": ("UTC",),
+    "pst": ("America/Los_Angeles",),
+    "pdt": ("America/Los_Angeles",),
+    "pt": ("America/Los_Angeles",),
+    "mdt": ("America/Denver",),
+    "mt": ("America/Denver",),
+    "cst": ("America/Chicago", "Asia/Shanghai"),
+    "cdt": ("America/Chicago",),
+    "ct": ("America/Chicago",),
+    "edt": ("America/New_York",),
+    "et": ("America/New_York",),
+    "akst": ("America/Anchorage",),
+    "brt": ("America/Sao_Paulo",),
+    "bst": ("Europe/London",),
+    "west": ("Europe/Lisbon",),
+    "cest": ("Europe/Berlin", "Europe/Paris"),
+    "mez": ("Europe/Berlin",),
+    "mesz": ("Europe/Berlin",),
+    "eest": ("Europe/Athens", "Europe/Helsinki"),
+    "msk": ("Europe/Moscow",),
+    "ist": ("Asia/Kolkata", "Europe/Dublin", "Asia/Jerusalem"),
+    "jst": ("Asia/Tokyo",),
+    "kst": ("Asia/Seoul",),
+    "hkt": ("Asia/Hong_Kong",),
+    "sgt": ("Asia/Singapore",),
+    "aest": ("Australia/Sydney",),
+    "aedt": ("Australia/Sydney",),
+    "nzst": ("Pacific/Auckland",),
+    "nzdt": ("Pacific/Auckland",),
+}
 _SHORT = 4  # shorter texts resemble many names by chance
 
 

@@ -56,7 +56,8 @@ def refuse_beyond(kind: FieldKind, item: str, low: str, high: str | None, step: 
         )
     if high is None or not (low.isdigit() and high.isdigit()):
         return
-    first, last = max(int(low), kind.low), min(int(high), kind.high)
+    first = max(int(low), kind.low)
+    last = min(int(high), kind.high)
     if first <= last and (first, last) != (int(low), int(high)):
         raise Correctable(
             code="cron_field_range",
@@ -119,9 +120,11 @@ def _range(low: int, high: int) -> str:
 
 def reversed_range(kind: FieldKind, item: str, low: int, high: int, step: int) -> Correctable:
     """Return the error for `22-5`, which most schedulers never match."""
-    size, note = kind.star_high - kind.low + 1, ""
+    size = kind.star_high - kind.low + 1
+    note = ""
     if kind is DAY_OF_WEEK and high == 0 and step == 1:
-        instead, note = f"{low}-7", ": 7 is Sunday, too"
+        instead = f"{low}-7"
+        note = ": 7 is Sunday, too"
     elif step == 1 and low <= kind.star_high:
         instead = f"{_range(low, kind.star_high)},{_range(kind.low, high)}"
     else:

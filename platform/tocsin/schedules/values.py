@@ -138,7 +138,8 @@ def _from_number(field: str, value: float | timedelta) -> timedelta:
         exact = math.isfinite(value) and abs(value) < 1e12 and abs(value * 1000 - round(value * 1000)) < 1e-6
         ms = round(value * 1000) if exact else 0
     else:
-        ms, exact = value * 1000, True
+        ms = value * 1000
+        exact = True
     if not exact:
         raise ScheduleError(
             code="duration_syntax",

@@ -53,7 +53,8 @@ class Zone:
         data = resources.files("tzdata").joinpath("zoneinfo", *name.split("/"))
         with data.open("rb") as file:
             self._info = ZoneInfo.from_file(file, key=name)
-        low, high = FIRST_SECOND + 2 * _DAY, LAST_SECOND - 2 * _DAY
+        low = FIRST_SECOND + 2 * _DAY
+        high = LAST_SECOND - 2 * _DAY
         self._times = [t for t in _transition_times(data.read_bytes()) if low < t < high]
         self._last = self._times[-1] if self._times else low
         self.name = name
@@ -85,7 +86,8 @@ class Zone:
             if time > low:
                 periods.append(Period(start, time, offset, mark))
             mark = max(mark, time + offset)
-            start, offset = time, self.offset(time)
+            start = time
+            offset = self.offset(time)
         return [period.start for period in periods], periods
 
     def _changes(self, low: int, high: int) -> list[int]:

@@ -95,7 +95,9 @@ class MaskedStream:
 
     def _release(self, upto: int, spans: list[tuple[int, int]]) -> bytes:
         """Return the bytes before `upto`: no value that begins there can extend beyond the held data."""
-        data, out, at = self._held, bytearray(), self._covered
+        data = self._held
+        out = bytearray()
+        at = self._covered
         for start, end in spans:
             if start >= upto:
                 break

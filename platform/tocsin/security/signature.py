@@ -58,7 +58,8 @@ def verify(
     match = _HEADER.fullmatch(header or "")
     if match is None:
         raise BadSignatureError(f"the {HEADER} header is missing or not valid")
-    second, signatures = int(match[1]), match[2].removeprefix(",v1=").split(",v1=")
+    second = int(match[1])
+    signatures = match[2].removeprefix(",v1=").split(",v1=")
     if abs((clock.now().timestamp() if now is None else now) - second) > window:
         raise BadSignatureError(f"the call was signed more than {window} seconds ago, or ahead")
     message = _message(second, method, target, key, body)

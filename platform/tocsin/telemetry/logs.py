@@ -117,10 +117,13 @@ class Sampler(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether to write the line."""
-        now, template = monotonic(), str(record.msg)
+        now = monotonic()
+        template = str(record.msg)
         since, count = self._windows.get(template, (now, 0))
         if now - since > WINDOW:
-            suppressed, since, count = max(0, count - BURST), now, 0
+            suppressed = max(0, count - BURST)
+            since = now
+            count = 0
             if suppressed:
                 record.msg = f"{template} ({suppressed} more were suppressed)"
         if len(self._windows) > 1000:  # another library generates its templates

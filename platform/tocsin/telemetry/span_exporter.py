@@ -44,7 +44,8 @@ class SpanExporter:
     """Exporter of one process; `export` may be called by any thread."""
 
     def __init__(self, settings: TraceSettings, service: str) -> None:
-        self.sampled_below, self.slow = round(settings.traces_ratio * 2**64), settings.traces_slow
+        self.sampled_below = round(settings.traces_ratio * 2**64)
+        self.slow = settings.traces_slow
         self._second = self._sent = 0
         self._warned = False
         self._ids = _GivenIds()
@@ -87,7 +88,8 @@ class SpanExporter:
     def _has_room(self) -> bool:
         second = int(monotonic())
         if second != self._second:
-            self._second, self._sent = second, 0
+            self._second = second
+            self._sent = 0
         self._sent += 1
         if self._sent > SPANS_A_SECOND and not self._warned:
             self._warned = True

@@ -20,11 +20,19 @@ def run_of(run: SimulatedRun) -> dict[str, Any]:
     """Return the response of GET /workflows/{workflowId}."""
     key = parse_run_id(run.run_id)
     fields: dict[str, Any] = {
-        "run_id": run.run_id, "job_id": key and format_job_id(key.job_id), "kind": "workflow",
-        "job_name": run.workflow_id.partition("/")[0], "nominal_time": run.created_at, "created_at": run.created_at,
-        "origin": "workflow" if "/" in run.workflow_id else "manual", "attempt": int(run.started_at is not None),
-        "attempts": [], "cancel_requested": False, "redriven": False, **_state(run),
-    }  # fmt: skip
+        "run_id": run.run_id,
+        "job_id": key and format_job_id(key.job_id),
+        "kind": "workflow",
+        "job_name": run.workflow_id.partition("/")[0],
+        "nominal_time": run.created_at,
+        "created_at": run.created_at,
+        "origin": "workflow" if "/" in run.workflow_id else "manual",
+        "attempt": int(run.started_at is not None),
+        "attempts": [],
+        "cancel_requested": False,
+        "redriven": False,
+        **_state(run),
+    }
     if run.end and run.end.kind is Kind.SUCCEEDED:
         text = json.dumps(run.end.data["result"], ensure_ascii=False)
         output = {"content_type": "application/json", "size": len(text.encode()), "truncated": False}

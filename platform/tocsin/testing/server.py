@@ -47,7 +47,8 @@ class Server:
     """Substitute for API and workers."""
 
     def __init__(self, now: datetime, stand_ins: dict[str, Callable[..., Any]], catalog: Catalog) -> None:
-        self.stand_ins, self.simulation = stand_ins, Simulation(now, stand_ins, catalog=catalog)
+        self.stand_ins = stand_ins
+        self.simulation = Simulation(now, stand_ins, catalog=catalog)
         self._numbers, self._callers = count(1), self.simulation.callers
         self._outbox: list[tuple[DjangoDatabase, Callable[[], None]]] = []
 
@@ -103,7 +104,8 @@ class Server:
                 self._send(self._find(name), Kind.SIGNAL, parse(MessageBody, body))
             case ["POST", "workflows", name, "query" | "update" as kind]:
                 self.advance(timedelta(0))
-                run, message = self._find(name), parse(UpdateBody, body)
+                run = self._find(name)
+                message = parse(UpdateBody, body)
                 return {"runId": run.run_id, "answerId": self._send(run, Kind(kind), message)}
             case ["GET", "workflows", name, "answers", answer_id]:
                 return _reply(self._find(name), answer_id)
@@ -125,7 +127,8 @@ class Server:
             return self.simulation.find(name)
 
     def _start(self, body: Any) -> dict[str, Any]:
-        start, number = parse(StartBody, body), next(self._numbers)
+        start = parse(StartBody, body)
+        number = next(self._numbers)
         name = start.id or f"{start.workflow.rpartition('.')[2]}-{number:012x}"
         job_of(start, name)
         _check_workflow(start.workflow)
@@ -230,7 +233,8 @@ class Server:
                 django_thread.call(self._send_committed)
 
     def _send_committed(self) -> None:
-        starts, self._outbox = self._outbox, []
+        starts = self._outbox
+        self._outbox = []
         for database, send in starts:
             if not database.is_durable():
                 self._outbox.append((database, send))

@@ -42,7 +42,8 @@ class Values:
     """
 
     def __init__(self, codec: Codec | None = None, *, strict: bool = False) -> None:
-        self._codec, self._strict = codec, strict
+        self._codec = codec
+        self._strict = strict
         self.has_codec = codec is not None
 
     def seal(self, value: Any) -> Any:

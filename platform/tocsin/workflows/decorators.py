@@ -467,4 +467,5 @@ class ActivityApi(DefiningDecorator):
         current_activity("activity.heartbeat").beat(data.to_json(details))
 
 
-workflow, activity = WorkflowApi(), ActivityApi()
+workflow = WorkflowApi()
+activity = ActivityApi()

@@ -248,10 +248,8 @@ class Workflow(Generic[P, R]):
     def detached(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Start it without waiting; return its `workflow_id`, or else its run ID. It outlives this workflow."""
         _refuse_replaced(workflows, self)
-        current_workflow, values = (
-            calling_workflow(f"child workflow {self.name}"),
-            checked(data.pack, self.function, args, kwargs),
-        )
+        current_workflow = calling_workflow(f"child workflow {self.name}")
+        values = checked(data.pack, self.function, args, kwargs)
         current_workflow.child(self.with_options(on_parent_end="abandon"), values, awaited=False)
         return self.options.workflow_id or current_workflow.last_run_id
 

@@ -16,7 +16,8 @@ async def run(signature: Signature, previous: tuple[Any, ...], options: dict[str
 
     `previous` is the previous task's result, which is passed first unless the signature is immutable.
     """
-    kind, kwargs = signature.get("subtask_type"), signature.get("kwargs") or {}
+    kind = signature.get("subtask_type")
+    kwargs = signature.get("kwargs") or {}
     match kind:
         case "chain":
             value = previous

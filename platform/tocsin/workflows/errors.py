@@ -30,7 +30,10 @@ class ActivityError(TocsinError):
         self, activity: str, reason: str, error: str, details: Any = None, *, type: str = ""
     ) -> None:
         super().__init__(f"{activity} failed: {error or reason}")
-        self.activity, self.reason, self.error, self.details = activity, reason, error, details
+        self.activity = activity
+        self.reason = reason
+        self.error = error
+        self.details = details
         self._type = type
 
     @property

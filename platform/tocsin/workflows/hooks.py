@@ -77,7 +77,9 @@ class _ThreadedCall:
     """
 
     def __init__(self, function: Callable[[], Any], scope: Scope) -> None:
-        self._function, self._scope, self._loop = function, scope, asyncio.get_running_loop()
+        self._function = function
+        self._scope = scope
+        self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[Any] | None = None
         self._is_cancelled = False
 

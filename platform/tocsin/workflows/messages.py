@@ -132,14 +132,16 @@ def _given_names(code: CodeType, scope: Mapping[str, Any]) -> Iterator[str]:
     is_in_call = False
     value: Any = None
     for instruction in dis.get_instructions(code):
-        operation, argument = instruction.opname, instruction.argval
+        operation = instruction.opname
+        argument = instruction.argval
         is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
         if operation in ("KW_NAMES", "LOAD_CONST") and code.co_consts[instruction.arg or 0] == ("name",):
             if is_in_call and isinstance(value, str):
                 yield str.__str__(value)
             is_in_call = False
         elif is_attribute and argument in ("signal", "query", "update"):
-            is_in_call, value = True, None
+            is_in_call = True
+            value = None
         elif is_attribute and is_in_call:
             value = getattr(value, argument, None)
         elif operation in ("LOAD_CONST", "LOAD_GLOBAL") and value is None:

@@ -49,11 +49,14 @@ class Step(Generic[R]):
 
     def __init__(self, connection: Any, result_type: Any, name: str) -> None:
         context = current("activity.once")
-        self._connection, self._name, self._names = connection, name, context.step_names
+        self._connection = connection
+        self._name = name
+        self._names = context.step_names
         # Each set of arguments that a repair gives to the activity has its own row.
         suffixes = ["" if variant == context.variants[0] else f"#{variant}" for variant in context.variants]
         keys = [f"{context.step_prefix}{context.info.run_id}{suffix}/{name}" for suffix in suffixes or [""]]
-        self._key, self._other_keys = keys[-1], set(keys) - {keys[-1]}
+        self._key = keys[-1]
+        self._other_keys = set(keys) - {keys[-1]}
         self._workflow = context.info.workflow_id.partition("/")[0]  # a parent may compensate for its child
         self._is_needed = context.is_needed
         self._annotated = _returning(result_type)
@@ -157,7 +160,8 @@ class Step(Generic[R]):
                 "an earlier attempt committed inside the block of activity.once, so the step may be incomplete: "
                 "remove that commit()"
             )
-        self._json, self._is_done = _codec().open(json.loads(rows[0][0])), True
+        self._json = _codec().open(json.loads(rows[0][0]))
+        self._is_done = True
 
     def _stored_result(self) -> str:
         """Return the result to commit, or raise the exception that rolls the transaction back."""

@@ -122,7 +122,8 @@ def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
     if unsafe := check(workflow):
         raise UnsafeWorkflowError(unsafe)
     options = {name: kwargs.pop(name) for name in _options_in(kwargs, workflow.function, len(args))}
-    stand_ins, now = by_name(options.get("activities") or {}), options.get("now") or START
+    stand_ins = by_name(options.get("activities") or {})
+    now = options.get("now") or START
     if now.tzinfo is None:
         raise ValueError(f"now={now!r} has no time zone: write datetime(…, tzinfo=UTC)")
     values = data.pack(workflow.function, args, kwargs)
@@ -143,7 +144,8 @@ def _options_in(kwargs: Mapping[str, Any], function: Callable[..., Any], positio
         parameter.name for parameter in by_position[:positional]
     }
     takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
-    stand_ins, order = kwargs.get("activities"), kwargs.get("order")
+    stand_ins = kwargs.get("activities")
+    order = kwargs.get("order")
     only_options = {  # values that cannot be arguments of a workflow
         "activities": isinstance(stand_ins, Mapping) and any(map(callable, stand_ins.values())),
         "order": isinstance(order, random.Random),

@@ -54,7 +54,8 @@ class AppDirectory:
     """Cached view of the registered apps. Used by several threads."""
 
     def __init__(self, settings: Settings) -> None:
-        self._settings, self._lock = settings, Lock()
+        self._settings = settings
+        self._lock = Lock()
         self._apps: list[RegisteredApp] | None = None
         self._served_pools: set[str] = set()
         self._expires_at = -inf
@@ -69,10 +70,8 @@ class AppDirectory:
 
     def register(self, name: str) -> int:
         """Record that this process has its app; return the number of tasks. Raises DATABASE_ERRORS."""
-        settings, tasks = (
-            self._settings,
-            frozenset(task for task in self._tasks if not task.startswith("celery.")),
-        )
+        settings = self._settings
+        tasks = frozenset(task for task in self._tasks if not task.startswith("celery."))
         app = RegisteredApp(
             settings.namespace, name, "", tasks, settings.served_teams, self._broker, self._destinations
         )
@@ -91,7 +90,8 @@ class AppDirectory:
         apps = [app for app in self._registered() or () if app.broker == self._broker]
         for app in apps:
             if team in app.teams:
-                names, tasks = names - app.destinations, tasks - app.tasks
+                names = names - app.destinations
+                tasks = tasks - app.tasks
         for app in apps:
             if taken := names & app.destinations or tasks & app.tasks:
                 raise ForeignAppError(

@@ -124,7 +124,8 @@ class Batches:
     """Queue of the tasks that wait for one of the threads behind `submit`."""
 
     def __init__(self, submit: Callable[[Callable[[], None]], Any], threads: int) -> None:
-        self._submit, self._idle_threads = submit, threads
+        self._submit = submit
+        self._idle_threads = threads
         self._waiting: deque[_Sending] = deque()
         self._idle_producers: LifoQueue[PipelinedProducer] = LifoQueue()
         self._lock = Lock()
@@ -180,7 +181,9 @@ class Batches:
         return None
 
     def _send_batch(self) -> None:
-        batch, ends_at, timer = Batch(self._idle_producers), clock.monotonic() + BATCH_SECONDS, None
+        batch = Batch(self._idle_producers)
+        ends_at = clock.monotonic() + BATCH_SECONDS
+        timer = None
         try:
             while not batch.is_broken and clock.monotonic() < ends_at and (sending := self._take()):
                 if timer is None and batch.unconfirmed:

@@ -86,13 +86,15 @@ class CurrentRows:
         if self._overdue is not None and not self._overdue.done():
             return None
         next_keys = {key for key in map(_key_of, self._next_jobs(ROWS_AHEAD)) if key is not None}
-        read_at, reading = clock.monotonic(), self._thread.submit(_read, {pk, *next_keys})
+        read_at = clock.monotonic()
+        reading = self._thread.submit(_read, {pk, *next_keys})
         try:
             rows = reading.result(TIMEOUT)
         except Exception as error:  # of any database driver
             if not self._is_failing:
                 log.warning("django_row_unreadable job=%s error=%r: its last copy is sent", job_name, error)
-            self._overdue, self._is_failing = reading, True
+            self._overdue = reading
+            self._is_failing = True
             return None
         self._is_failing = False
         self._rows = {key: (rows.get(key), read_at) for key in next_keys}

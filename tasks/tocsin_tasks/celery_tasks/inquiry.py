@@ -70,7 +70,8 @@ class Inquirer:
     """Inquiries of one process. They have their own threads, so that a silent server delays no task."""
 
     def __init__(self, api: str, settings: Settings) -> None:
-        self._api, self._settings = api, settings
+        self._api = api
+        self._settings = settings
         self._threads = ThreadPoolExecutor(4, thread_name_prefix="celery-inquiry")
         self._api_checks: dict[Shard, tuple[float, asyncio.Future[str | None]]] = {}
 
@@ -111,7 +112,8 @@ class Inquirer:
         assert claimed.sent is not None
         # All attempts have the same task ID, and so may earlier executions of the run.
         tolerance = CLOCK_TOLERANCE if claimed.lease.attempt == 1 else 0
-        run_age, attempt_age = max(claimed.elapsed, claimed.passed_on_seconds), claimed.passed_on_seconds
+        run_age = max(claimed.elapsed, claimed.passed_on_seconds)
+        attempt_age = claimed.passed_on_seconds
         stored = await self._stored(claimed, app, task_id)
         ended_at = stored.get("date_done")
         age = (claimed.sent.claimed_at - ended_at).total_seconds() if ended_at else inf
@@ -158,7 +160,8 @@ class Inquirer:
     async def _wait_for_reports(self, claimed: Claimed) -> None:
         """Return when the API has been available for long enough. Concurrent inquiries share their requests."""
         key = claimed.lease.key
-        shard, url = self._settings.shards.shard_of(key.partition), f"{self._api}/v1/runs/{key}/complete"
+        shard = self._settings.shards.shard_of(key.partition)
+        url = f"{self._api}/v1/runs/{key}/complete"
         for _ in range(round(REPORT_SECONDS / RETRY_PAUSE)):
             checked_at, check = self._api_checks.get(shard, (-inf, None))
             if check is None or (check.done() and clock.monotonic() - checked_at >= RETRY_PAUSE):

@@ -42,7 +42,8 @@ class MissedTimes:
         if not claimed.is_scheduled or claimed.job.get("schedule") is None:
             return False
         _check_deadline(claimed, now)
-        job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
+        job = claimed.lease.key.job_id
+        scheduled_at = claimed.lease.key.scheduled_at
         if job in self._dropped and scheduled_at < self._dropped[job]:
             return True
         policy = stored_policy(msgspec.json.encode(claimed.job.get("catchUp") or {}))
@@ -59,7 +60,8 @@ class MissedTimes:
 
     def note_failed(self, claimed: Claimed) -> None:
         """Remember that the broker did not take the task."""
-        job, scheduled_at = claimed.lease.key.job_id, claimed.lease.key.scheduled_at
+        job = claimed.lease.key.job_id
+        scheduled_at = claimed.lease.key.scheduled_at
         self._unsent[job] = min(scheduled_at, self._unsent.get(job, scheduled_at))
 
     def note_sent(self, claimed: Claimed) -> None:

@@ -75,7 +75,8 @@ class AmqpPipeline(Pipeline):
             self.channel.connection.drain_events()
 
     def abandon(self, error: BaseException) -> None:
-        unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        unconfirmed = self._unconfirmed
+        self._unconfirmed = {}
         self._frames.clear()
         if (connection := self.channel.connection) is not None:
             connection.collect()  # not closed properly, because a blocked broker would not respond
@@ -129,13 +130,15 @@ class RedisPipeline(Pipeline):
         if not self._error_handlers:
             return
         responses = self._commands.execute(raise_on_error=False)
-        handlers, self._error_handlers = self._error_handlers, []
+        handlers = self._error_handlers
+        self._error_handlers = []
         for on_error, response in zip(handlers, responses, strict=True):
             if isinstance(response, Exception):
                 on_error(response)
 
     def abandon(self, error: BaseException) -> None:
-        handlers, self._error_handlers = self._error_handlers, []
+        handlers = self._error_handlers
+        self._error_handlers = []
         self._commands.reset()
         for on_error in handlers:
             on_error(error)

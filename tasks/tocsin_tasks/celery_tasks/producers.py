@@ -81,7 +81,8 @@ class PipelinedProducer(Producer):
 
         Without `on_error`, `publish` waits for the broker. Raises BrokerError instead of the errors of the broker.
         """
-        self._check, self._on_error = check, on_error
+        self._check = check
+        self._on_error = on_error
         try:
             yield
         except Exception as error:
@@ -161,10 +162,8 @@ class PipelinedProducer(Producer):
 
 def _shape_of(options: Mapping[str, Any]) -> tuple[Any, ...]:
     """Return the parts of a message for which RabbitMQ may refuse it, from the arguments of kombu's `publish`."""
-    entities, headers = (
-        (options.get("exchange"), *(options.get("declare") or ())),
-        options.get("headers") or {},
-    )
+    entities = (options.get("exchange"), *(options.get("declare") or ()))
+    headers = options.get("headers") or {}
     names = (getattr(entity, "name", entity) for entity in entities)
     return *names, options.get("user_id"), type(headers.get("CC")), type(headers.get("BCC"))
 

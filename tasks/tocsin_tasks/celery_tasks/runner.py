@@ -125,8 +125,10 @@ class CeleryRunner(Runner):
     """Shared by all attempts of a process."""
 
     def __init__(self, settings: Settings, beat: BeatProcess | None = None) -> None:
-        self._settings, self._team_app = settings, beat.app if beat else None
-        self._beat, self._directory = beat, AppDirectory(settings)
+        self._settings = settings
+        self._team_app = beat.app if beat else None
+        self._beat = beat
+        self._directory = AppDirectory(settings)
         threads = 1 if self._team_app else _THREADS
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="celery-send")
         self._context = beat.context.copy() if beat and beat.app else None
@@ -234,7 +236,8 @@ class CeleryRunner(Runner):
 
     async def _inquire(self, task: StoredStep | CeleryTask, attempt: Attempt) -> Outcome | None:
         """Return the outcome of a run whose task was sent before; None if this attempt must send the task."""
-        claimed, step = attempt.claimed, None
+        claimed = attempt.claimed
+        step = None
         if isinstance(task, StoredStep):
             send = partial(self._batches.send, claimed.job_name)
             step = StepMessages(
@@ -269,11 +272,13 @@ class CeleryRunner(Runner):
         own_app = self._own_app(app)
         name = task.routed_name if isinstance(task, StoredStep | SignatureTask) else task.name
         if isinstance(task, StoredStep):
-            named_app, is_routed = task.app, task.signature is None
+            named_app = task.app
+            is_routed = task.signature is None
             if own_app is not None and task.app == (app.main or "celery"):  # a beat can have another name
                 own_app = task.app
         else:
-            named_app, is_routed = claimed.beat_app, bool(task.queue)
+            named_app = claimed.beat_app
+            is_routed = bool(task.queue)
         has_task = own_app is not None and name in app.tasks
         self._directory.check(claimed, own_app, name, app=named_app, has_task=has_task, has_queue=is_routed)
         if own_app is None and not self._settings.has_broker:

@@ -26,9 +26,17 @@ from tocsin_tasks.celery_tasks.tracking.steps import RESULT_TASK
 
 # Headers that belong to one task, and that the hook's own tasks do not take over.
 _OF_TASK = {
-    "eta": None, "expires": None, "timelimit": [None, None], "group": None, "group_index": None, "shadow": None,
-    "retries": 0, "argsrepr": "()", "kwargsrepr": "{}", "ignore_result": True,
-}  # fmt: skip
+    "eta": None,
+    "expires": None,
+    "timelimit": [None, None],
+    "group": None,
+    "group_index": None,
+    "shadow": None,
+    "retries": 0,
+    "argsrepr": "()",
+    "kwargsrepr": "{}",
+    "ignore_result": True,
+}
 _PROBE = {"task": "celery.accumulate", "shadow": "tocsin.probe", "expires": "2000-01-01T00:00:00+00:00"}
 _NO_CANVAS = {"callbacks": None, "errbacks": None, "chain": None, "chord": None}
 

@@ -32,7 +32,9 @@ class ContainerLog(BoundedLog):
         self, url: str, container: str, key: RunKey, attempt: int, *, mask: Mask | None, limit: int
     ) -> None:
         super().__init__(key, attempt, limit)
-        self._url, self._container, self._mask = url, container, mask
+        self._url = url
+        self._container = container
+        self._mask = mask
         self._first = ""  # time of the first line
         self._beginning = bytearray()
         self._beginning_left = limit - limit // 2  # bytes; 0 once lines were left out
@@ -49,9 +51,11 @@ class ContainerLog(BoundedLog):
 
     def resume(self, first: Sequence[Line], lines: Sequence[Line]) -> None:
         """Continue after lines that another worker has stored; `first` are the first ones of them."""
-        self._first, self._beginning_left = first[0].time, 0
+        self._first = first[0].time
+        self._beginning_left = 0
         self._beginning += "".join(f"{line.text}\n" for line in first if line.stream != "tocsin").encode()
-        self._last, self._may_repeat = lines[-1].time, True
+        self._last = lines[-1].time
+        self._may_repeat = True
         super().resume(first, lines)
         self._seen.extend((line.time, line.stream) for line in lines)
 
@@ -63,7 +67,8 @@ class ContainerLog(BoundedLog):
             if await self._read(tail):
                 return
             await asyncio.sleep(PAUSE_SECONDS if self._flooded.is_set() else LOOK_SECONDS)
-            self._may_repeat, tail = True, None
+            self._may_repeat = True
+            tail = None
             if self._flooded.is_set():
                 self._skip()
                 tail = TAIL_LINES

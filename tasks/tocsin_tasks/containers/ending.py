@@ -120,7 +120,8 @@ def read_output(
     kept = HeadTail(limit, mask)
     complete = _read_start(client, container, kept, 2 * limit + READ_BYTES)
     if beginning and kept.size >= SHORT_BYTES and _first_instant(client, container) != beginning.instant:
-        kept, complete = HeadTail(limit, mask), False
+        kept = HeadTail(limit, mask)
+        complete = False
         kept.add(beginning.text)
     if not complete:
         kept.skip()

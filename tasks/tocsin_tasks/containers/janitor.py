@@ -50,7 +50,10 @@ class Janitor:
     def __init__(
         self, engine: Engine, shards: ShardMap, *, held: Callable[[RunKey], bool], every: float
     ) -> None:
-        self._engine, self._shards, self._held, self._every = engine, shards, held, every
+        self._engine = engine
+        self._shards = shards
+        self._held = held
+        self._every = every
 
     async def clean_forever(self) -> None:
         """Clean immediately and at each interval, until cancelled."""

@@ -104,7 +104,8 @@ async def read(
 
 
 async def _connect(url: str) -> Connection:
-    loop, parts = asyncio.get_running_loop(), urlsplit(url)
+    loop = asyncio.get_running_loop()
+    parts = urlsplit(url)
     if parts.scheme == "unix":
         return (await loop.create_unix_connection(Connection, parts.path))[1]
     return (await loop.create_connection(Connection, parts.hostname or "", parts.port or 2375))[1]

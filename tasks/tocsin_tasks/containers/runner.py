@@ -64,8 +64,11 @@ class DockerRunner(Runner):
 
     def __init__(self, settings: Settings, engine: Engine, attempts: Attempts) -> None:
         """No `attempts` start while the engine is unavailable."""
-        self._policy, self._limit = settings.policy, settings.output_limit
-        self._engine, self._images, self._live = engine, Images(engine), LiveLogs(settings)
+        self._policy = settings.policy
+        self._limit = settings.output_limit
+        self._engine = engine
+        self._images = Images(engine)
+        self._live = LiveLogs(settings)
         self._watch = Watch(engine, look=settings.docker_look, on_change=attempts.admission.set_available)
         self._janitor = Janitor(
             engine,
@@ -116,8 +119,12 @@ class _Container:
     def __init__(
         self, engine: Engine, watch: Watch, images: Images, attempt: Attempt, task: DockerTask, limit: int
     ) -> None:
-        self._engine, self._watch, self._images = engine, watch, images
-        self._attempt, self._task, self._limit = attempt, task, limit
+        self._engine = engine
+        self._watch = watch
+        self._images = images
+        self._attempt = attempt
+        self._task = task
+        self._limit = limit
         self._output_limit = attempt.claimed.output_limit(limit)
         self._name = spec.name_of(attempt.key)
         self._abandoned = False
@@ -249,7 +256,8 @@ class _Container:
 
     async def _harvest(self, placed: PlacedContainer) -> ending.ContainerExit:
         """Read the output and remove the container. Drains and late cancellations wait for this step."""
-        mask, beginning = self._attempt.secrets.mask, self._log.beginning if self._log else None
+        mask = self._attempt.secrets.mask
+        beginning = self._log.beginning if self._log else None
         work = asyncio.ensure_future(
             self._call(lambda client: ending.harvest(client, placed.id, self._output_limit, mask, beginning))
         )

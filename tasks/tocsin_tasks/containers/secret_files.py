@@ -109,7 +109,8 @@ def _program(client: APIClient) -> bytes:
 
 def program(machine: int, code: bytes) -> bytes:
     """Return an ELF file (System V ABI, chapter 4) with one segment: headers, code, and the time."""
-    start, headers = 0x400000, 64 + 56
+    start = 0x400000
+    headers = 64 + 56
     size = headers + len(code) + 16
     ident = b"\x7fELF" + bytes([2, 1, 1]) + bytes(9)
     elf = struct.pack(

@@ -34,7 +34,9 @@ class Watch:
     """Watch used on the executor's loop, except for the thread that reads events."""
 
     def __init__(self, engine: Engine, *, look: float, on_change: Callable[[bool], None]) -> None:
-        self._engine, self._look, self._on_change = engine, look, on_change
+        self._engine = engine
+        self._look = look
+        self._on_change = on_change
         self._waited: dict[str, tuple[asyncio.Event, float]] = {}
         self._soon = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None

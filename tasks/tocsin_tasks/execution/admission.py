@@ -257,7 +257,8 @@ class ActivityAdmission(Admission):
         self, slots: int, threads: int, queues: Collection[str], needs_thread: Callable[[str], bool]
     ) -> None:
         super().__init__(slots, queues)
-        self._threads, self._needs_thread = Admission(threads, queues), needs_thread
+        self._threads = Admission(threads, queues)
+        self._needs_thread = needs_thread
 
     def has_room(self, line: Line) -> bool:
         if line.target and self._needs_thread(line.target) and not self._threads.has_room(line):

@@ -55,11 +55,15 @@ class Claimer:
     """Loop that claims the runs of one shard and starts their attempts."""
 
     def __init__(self, group: GroupContext, dispatcher: Dispatcher, store: RunStore) -> None:
-        self._group, self._dispatcher, self._store = group, dispatcher, store
-        self._acks, self._observer = group.worker.acks, group.worker.observer
+        self._group = group
+        self._dispatcher = dispatcher
+        self._store = store
+        self._acks = group.worker.acks
+        self._observer = group.worker.observer
         self._attempts, self._counters = group.attempts, self._observer.counters
         self._lease_seconds = group.settings.run_lease
-        self._batch, self._hold = group.settings.claim_batch, group.settings.message_hold
+        self._batch = group.settings.claim_batch
+        self._hold = group.settings.message_hold
         self._admission = group.attempts.admission
         self._waiting = Inbox()
         self._lines = Lines(

@@ -64,7 +64,8 @@ class Dispatcher:
         """`runners` are by kind of task; see `tocsin_tasks.runners`."""
         self.runners = runners
         self._secrets = worker.secrets
-        self._release, self._teams = worker.settings.release, worker.settings.served_teams
+        self._release = worker.settings.release
+        self._teams = worker.settings.served_teams
         self._poison_run = worker.poison_run
 
     async def execute(self, attempt: Attempt, store: RunStore | None = None) -> None:
@@ -135,7 +136,8 @@ class Dispatcher:
                 except ShardUnavailableError as error:
                     return passed_on(attempt.claimed, f"its arguments cannot be read: {error}")
             attempt.secrets = await self._secrets.of(attempt.claimed, attempt.call_deadline)
-            attempt.called_at, attempt.has_effects = clock.monotonic(), not runner.resumable
+            attempt.called_at = clock.monotonic()
+            attempt.has_effects = not runner.resumable
             outcome = await runner.run(attempt)
         except asyncio.CancelledError:
             if attempt.stopped is None:

@@ -70,10 +70,13 @@ class Executor:
 
         `request_stop` ends the worker with an exit code.
         """
-        self.worker_id, self._queues = worker_id, tuple(queues)
+        self.worker_id = worker_id
+        self._queues = tuple(queues)
         served = {parse_queue(name)[0] for name in queues}
         self._tiers = [tier for tier in Tier if tier in served]
-        self._settings, self._acks, self._request_stop = settings, acks, request_stop
+        self._settings = settings
+        self._acks = acks
+        self._request_stop = request_stop
         self.observer = AttemptObserver(counters)
         self._thread = threading.Thread(
             target=copy_context().run, args=(self._main,), name="tocsin-executor", daemon=True

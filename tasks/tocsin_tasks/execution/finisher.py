@@ -55,7 +55,9 @@ class Finisher:
     """Loop that stores the results of one shard in batches."""
 
     def __init__(self, group: GroupContext, store: RunStore, has_backlog: Callable[[], bool]) -> None:
-        self._group, self._store, self._has_backlog = group, store, has_backlog
+        self._group = group
+        self._store = store
+        self._has_backlog = has_backlog
         self._observer = group.worker.observer
         self._attempts, self._counters = group.attempts, self._observer.counters
         self._batch = group.settings.claim_batch
@@ -192,7 +194,8 @@ class Finisher:
         if attempt.result is None or attempt.is_result_refused:
             self._drop(attempt)  # the lease expires, and the reaper decides
         else:
-            attempt.result, attempt.is_result_refused = replacement, True
+            attempt.result = replacement
+            attempt.is_result_refused = True
             await self._finish(batch)
 
     def _drop(self, attempt: Attempt) -> None:
@@ -206,7 +209,8 @@ def _is_small(result: Result) -> bool:
 
 def _can_be_deferred(attempt: Attempt) -> bool:
     """Return whether the result is a small success for which no caller, workflow or other run waits."""
-    claimed, result = attempt.claimed, attempt.result
+    claimed = attempt.claimed
+    result = attempt.result
     # The margin covers the claim and the statement that stores the result.
     is_stored_in_time = clock.monotonic() + 5 * DEFER_SECONDS < attempt.claimed_at + claimed.next_run_in
     return (

@@ -41,7 +41,8 @@ class Heartbeat:
     """Heartbeats of one group of slots on one shard."""
 
     def __init__(self, attempts: Attempts, store: RunStore, settings: Settings) -> None:
-        self._attempts, self.store = attempts, store
+        self._attempts = attempts
+        self.store = store
         self._span: frozenset[int] | None = None
         self._lease = settings.run_lease
         self._interval = settings.heartbeat_interval
@@ -132,7 +133,8 @@ class Heartbeat:
 
     def _partitions_changed(self) -> bool:
         """Return whether the shard's partitions have changed since the last call."""
-        before, self._span = self._span, self.store.partitions()
+        before = self._span
+        self._span = self.store.partitions()
         return before is not None and before != self._span
 
 

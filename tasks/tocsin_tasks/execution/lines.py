@@ -69,7 +69,10 @@ class Lines:
         *,
         has_broker: bool = True,
     ) -> None:
-        self._admission, self._store, self._acks, self._queues = admission, store, acks, queues
+        self._admission = admission
+        self._store = store
+        self._acks = acks
+        self._queues = queues
         self._lines: dict[Line, _Waiting] = {}  # the line with the next turn first
         self._announced: dict[Line, datetime] = {}  # by nodes, since the last round
         self._search_seconds = SEARCH_SECONDS if has_broker else POLL_SECONDS
@@ -135,7 +138,8 @@ class Lines:
         since = {line: self._lines[line].since for line in missing}
         for taken in await self._store.take_overflow(missing, since) if missing else ():
             line, key, attempt, hint = taken.message
-            message, runs = StoredMessage(taken, self), self._lines[line]
+            message = StoredMessage(taken, self)
+            runs = self._lines[line]
             runs.taken.append(
                 Delivery(message=message, key=key, attempt=attempt, kind=line.kind, target=hint)
             )
@@ -165,7 +169,9 @@ class Lines:
                 line: runs for line, runs in self._lines.items() if runs.has_stored or runs.in_memory()
             }
         if now >= self._delete_at:
-            claimed, self._claimed, self._delete_at = self._claimed, [], inf
+            claimed = self._claimed
+            self._claimed = []
+            self._delete_at = inf
             await self._store.delete_overflow(claimed)
         if now >= self._search_at:
             await self._search()

@@ -39,7 +39,8 @@ class BoundedLog:
     """Log of one attempt: `keep` adds a line, `take` returns the lines to store."""
 
     def __init__(self, key: RunKey, attempt: int, limit: int) -> None:
-        self.key, self.attempt = key, attempt
+        self.key = key
+        self.attempt = attempt
         self.end_limit = limit // 2
         self._begin_left = limit - limit // 2
         self._number = 0
@@ -88,7 +89,8 @@ class BoundedLog:
     def take(self, seconds: float) -> tuple[list[Chunk], list[Chunk]]:
         """Return the chunks to store after this number of seconds, and the stored ones to delete."""
         if self._pending:
-            lines, self._pending = self._pending, []
+            lines = self._pending
+            self._pending = []
             return [self._chunk(lines)], []
         self._allowance = min(float(MAX_SAMPLE_BYTES), self._allowance + seconds * RATE)
         return self._sample()
@@ -163,7 +165,8 @@ class LiveLogs:
             await self._write()
 
     async def _write(self) -> None:
-        batches, self._waiting = self._waiting, deque(maxlen=WAITING)
+        batches = self._waiting
+        self._waiting = deque(maxlen=WAITING)
         by_shard: dict[Shard, tuple[list[Chunk], list[Chunk]]] = defaultdict(lambda: ([], []))
         for new, old in batches:
             for chunk in new:

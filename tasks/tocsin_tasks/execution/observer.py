@@ -95,7 +95,8 @@ def attempt_spans(attempt: Attempt, status: RunStatus | None) -> Iterator[Span]:
 
     Yields nothing if the attempt is neither sampled, slow nor failed.
     """
-    lease, result = attempt.claimed.lease, attempt.result
+    lease = attempt.claimed.lease
+    result = attempt.result
     trace = traces.trace_id(lease.key, lease.attempt)
     error = None
     if result is None or (status is None and result.ending is not Ending.CALLBACK):

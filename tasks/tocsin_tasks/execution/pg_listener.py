@@ -70,7 +70,8 @@ class StartShare:
         """Return whether this worker should try the next one."""
         second = int(clock.monotonic())
         if second != self._second:
-            self._second, self._count = second, 0
+            self._second = second
+            self._count = 0
         if self._count >= STARTS_PER_SECOND or random.random() * self.workers >= WORKERS_PER_START:
             return False
         self._count += 1

@@ -41,7 +41,8 @@ class RunStore:
     """Statements on the runs of one shard. All raise ShardUnavailableError when they should be tried again later."""
 
     def __init__(self, shard: Shard, shards: ShardMap) -> None:
-        self.shard, self._shards = shard, shards
+        self.shard = shard
+        self._shards = shards
         self._connection = ShardConnection(shard.dsn, shard.name)
         self._large = ShardConnection(shard.dsn, shard.name)  # claims must not wait for it
         self._read_at = float("-inf")

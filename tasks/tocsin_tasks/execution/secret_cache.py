@@ -52,7 +52,8 @@ class SecretCache:
     """Secrets for all attempts of a process."""
 
     def __init__(self, shards: ShardMap, keys: Keyring) -> None:
-        self._shards, self._keys = shards, keys
+        self._shards = shards
+        self._keys = keys
         self._threads = ThreadPoolExecutor(_THREADS, "secrets")
         self._known: OrderedDict[_Key, tuple[Secrets, float]] = OrderedDict()
         self._reading: dict[_Key, asyncio.Future[Secrets]] = {}

@@ -52,7 +52,9 @@ class SlotGroup:
         self, worker: WorkerContext, kind: str, attempts: Attempts, runners: Mapping[str, Runner]
     ) -> None:
         """Serve the worker's queues of this kind; the empty kind has all that are not separate."""
-        self.worker, self.settings, self.attempts = worker, worker.settings, attempts
+        self.worker = worker
+        self.settings = worker.settings
+        self.attempts = attempts
         self.dispatcher = Dispatcher(worker, runners)
         self.starts = StartShare()
         self.available_since = clock.monotonic()  # older runs may have waited in an outage of their pool

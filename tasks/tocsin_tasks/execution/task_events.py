@@ -40,8 +40,10 @@ class TaskEvents:
     """Queue of task events. `began` and `ended` run on the executor's loop, `send` in the consumer's thread."""
 
     def __init__(self, rate: float = RUNS_A_SECOND, burst: float = BURST) -> None:
-        self._rate, self._burst = rate, burst
-        self._budget, self._counted = burst, clock.monotonic()
+        self._rate = rate
+        self._burst = burst
+        self._budget = burst
+        self._counted = clock.monotonic()
         self._start_times: dict[Attempt, float] = {}  # of reported attempts; at most one per slot
         self._waiting: deque[tuple[str, dict[str, Any]]] = deque(maxlen=WAITING)
 

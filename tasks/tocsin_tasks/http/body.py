@@ -20,7 +20,8 @@ class Body:
     """Received part of a body. At most `limit` bytes are decompressed, or kept whole for a decision."""
 
     def __init__(self, output: HeadTail, limit: int, *, is_evaluated: bool = False) -> None:
-        self._output, self._limit = output, limit
+        self._output = output
+        self._limit = limit
         self._content = bytearray() if is_evaluated else None
         self._coding = ""
         self._decompressor: Any = None

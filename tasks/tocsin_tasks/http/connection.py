@@ -87,7 +87,8 @@ class Connection(asyncio.Protocol):
         """
         if self.closed:
             raise ResponseError("the target closed the connection")
-        self._response, self._head_only = response, head_only
+        self._response = response
+        self._head_only = head_only
         if not self._is_parser_ready:
             self._parser = HttpResponseParser(self)
         self._is_parser_ready = False
@@ -139,7 +140,9 @@ class Connection(asyncio.Protocol):
             # While the head is incomplete, the parser refuses each further piece too, and this method runs again.
             rewritten = rewrite(self._head)
             if rewritten is not None:
-                self._parser, self._headers, self._interim = HttpResponseParser(self), {}, False
+                self._parser = HttpResponseParser(self)
+                self._headers = {}
+                self._interim = False
                 self._parser.feed_data(rewritten)
         except HttpParserUpgrade:
             self._complete = True
@@ -188,7 +191,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """End the call in progress, with an error unless the response ends with the connection."""
-        self.closed, self._keep = True, False
+        self.closed = True
+        self._keep = False
         if error is None and self._until_close:
             self._end()
         else:
@@ -214,9 +218,11 @@ class Connection(asyncio.Protocol):
             return
         status = self._parser.get_status_code()
         if status < 200 and status != 101:
-            self._interim, self._headers = True, {}
+            self._interim = True
+            self._headers = {}
             return
-        self._in_body, self._bytes = True, 0
+        self._in_body = True
+        self._bytes = 0
         headers = {name: b", ".join(values) for name, values in self._headers.items()}
         self.keep_alive = headers.get(b"keep-alive")
         self._wanted = self._response.head(status, headers)
@@ -233,7 +239,8 @@ class Connection(asyncio.Protocol):
         if self._complete:
             self._keep = False
         elif self._wanted:
-            self._wanted, self._bytes = self._response.body(chunk), 0
+            self._wanted = self._response.body(chunk)
+            self._bytes = 0
 
     def on_message_complete(self) -> None:
         """Handle the end of an interim response or of the final one."""
@@ -268,10 +275,13 @@ def rewrite(data: bytes) -> bytes | None:
 
 def _headers(lines: list[bytes]) -> bytes:
     """Return the header lines. Those without a valid name are left out."""
-    headers, codings, lengths = [b"Connection: close\r\n"], [], set()
+    headers = [b"Connection: close\r\n"]
+    codings = []
+    lengths = set()
     for line in lines:
         name, colon, value = line.partition(b":")
-        name, value = name.strip(), _CONTROL.sub(b" ", value).strip()
+        name = name.strip()
+        value = _CONTROL.sub(b" ", value).strip()
         if not colon or not _NAME.fullmatch(name):
             continue
         if name.lower() == b"content-length":

@@ -45,7 +45,8 @@ class ConnectionPool:
         idle_limit: int,
         handshakes: HandshakeQueue | None = None,
     ) -> None:
-        self._network, self._idle_limit = network, idle_limit
+        self._network = network
+        self._idle_limit = idle_limit
         self._idle: OrderedDict[Connection, Origin] = OrderedDict()  # the longest idle first
         self._by_origin: dict[Origin, list[Connection]] = {}
         self._handshakes = handshakes or HandshakeQueue()

@@ -33,7 +33,8 @@ class _Timer:
     """Timer that cancels the tasks inside its block. It ends when it expires, or when the last task leaves."""
 
     def __init__(self, deadline: float, timers: dict[float, _Timer]) -> None:
-        self._deadline, self._timers = deadline, timers
+        self._deadline = deadline
+        self._timers = timers
         self._tasks: dict[asyncio.Task[object], int] = {}  # with their earlier cancellation requests
         self._has_expired = False
         self._handle = asyncio.get_running_loop().call_later(deadline - clock.monotonic(), self._expire)

@@ -10,7 +10,8 @@ import time
 
 FIRST_RATE, MIN_RATE, MAX_RATE = 100.0, 1.0, 5000.0  # handshakes per second
 PERIOD_SECONDS = 0.1  # between two changes of the rate
-GROWTH, SHRINKAGE = 1.5, 0.25
+GROWTH = 1.5
+SHRINKAGE = 0.25
 MAX_WAITING_SHARE = 0.1  # of the timers' time, in which the worker may wait for a core
 _TIMER_PRECISION = 0.001  # seconds
 
@@ -43,7 +44,9 @@ class HandshakeRate:
         if now - self._period_began_at >= PERIOD_SECONDS:
             factor = SHRINKAGE if self._waited_seconds > MAX_WAITING_SHARE * self._timed_seconds else GROWTH
             self.per_second = min(max(self.per_second * factor, MIN_RATE), MAX_RATE)
-            self._period_began_at, self._timed_seconds, self._waited_seconds = now, 0.0, 0.0
+            self._period_began_at = now
+            self._timed_seconds = 0.0
+            self._waited_seconds = 0.0
         earned = self.per_second * (now - self._ticked_at)
         self.allowance = min(self.allowance + earned, max(self.per_second * PERIOD_SECONDS, 1.0))
         self._ticked_at = now

@@ -119,7 +119,8 @@ class HostBreaker:
         if host is not None and (host.pauses or host.is_silent) and called_at > host.failed_at:
             host.close()
             # New connections are still unproven, so one failure opens the breaker again.
-            host.failures, host.allowance = TRIPS - 1, 1
+            host.failures = TRIPS - 1
+            host.allowance = 1
             self._update(origin, host)
 
     async def _wait(self, origin: Origin, host: _Host, seconds: float) -> None:

@@ -101,7 +101,9 @@ class Tokens:
                 float(response.get("expires_in") or UNKNOWN_SECONDS),
             )
         except (ValueError, AttributeError, TypeError):
-            response, token, lifetime = {}, None, 0.0
+            response = {}
+            token = None
+            lifetime = 0.0
         if status != 200 or not isinstance(token, str) or not token:
             code = response.get("error") if isinstance(response, dict) else None
             error = (

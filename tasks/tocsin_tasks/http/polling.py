@@ -59,16 +59,15 @@ def _reported_outcome(polling: Polling, response: Response) -> Outcome | None:
     try:
         has_succeeded = polling.verdict(response.status or 0, response.kept.content())
     except MissingBodyError:
-        reason, message = Reason.BAD_ANSWER, f"the outcome is unknown, because {response.kept.fault}"
+        reason = Reason.BAD_ANSWER
+        message = f"the outcome is unknown, because {response.kept.fault}"
     else:
         if has_succeeded is None:
             return None
         if has_succeeded:
             return Succeeded(http_status=response.status, output=response.output(), error=response.kept.fault)
-        reason, message = (
-            Reason.REPORTED,
-            f"the target reported a failure when polled (status {response.status})",
-        )
+        reason = Reason.REPORTED
+        message = f"the target reported a failure when polled (status {response.status})"
     failure = Failure(reason=reason, http_status=response.status)
     return Failed(failure=failure, error=message, output=response.output())
 

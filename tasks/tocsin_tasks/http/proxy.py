@@ -38,7 +38,8 @@ class ProxiedNetwork(GuardedNetwork):
 
     def __init__(self, egress: Egress, resolver: Resolver, proxies: Proxies, *, by_name: bool) -> None:
         super().__init__(egress, resolver)
-        self._proxies, self._by_name = proxies, by_name
+        self._proxies = proxies
+        self._by_name = by_name
 
     async def connect(self, protocol: Callable[[], Connection], origin: Origin) -> Connection:
         """Connect directly or through the proxy. Raises TargetRefusedError, OSError."""
@@ -84,7 +85,8 @@ class ProxiedNetwork(GuardedNetwork):
     ) -> tuple[asyncio.Transport, Connection]:
         """Open a tunnel to this address of the origin, or to its name."""
         authority = _authority(str(address or origin.host), origin.port)
-        handshake, connection = _Handshake(), protocol()
+        handshake = _Handshake()
+        connection = protocol()
         transport = await self._open(proxy, handshake)
         try:
             transport.write(

@@ -59,7 +59,9 @@ class Requests:
         callback: Mapping[str, str],
         secrets: Mapping[str, str],
     ) -> None:
-        self._keys, self._callback, lease = keys, callback, claimed.lease
+        self._keys = keys
+        self._callback = callback
+        lease = claimed.lease
         values = claimed.template_values()
         # A repeated success has a key of its own, because the target would ignore the old one.
         key = claimed.first_run_id or values["runId"]
@@ -162,7 +164,8 @@ def _grant_of(task: HttpTask, fill_text: Callable[[str], str]) -> Grant | None:
     """Return the parameters of the access token request; None if the task uses no OAuth."""
     if task.auth is None or task.auth.oauth2 is None:
         return None
-    client, tls = task.auth.oauth2, None
+    client = task.auth.oauth2
+    tls = None
     if task.tls is not None and target_of(client.token_url).origin == target_of(task.url).origin:
         tls = _context_of(task.tls, fill_text)
     elif task.tls is not None and task.tls.ca:

@@ -29,11 +29,14 @@ class Response:
 
     def reset(self, kept: Body) -> None:
         """Discard the response: the request is repeated."""
-        self.kept, self.status, self.note = kept, None, None
+        self.kept = kept
+        self.status = None
+        self.note = None
 
     def head(self, status: int, headers: dict[bytes, bytes]) -> bool:
         """Keep status and headers, unless a redirect is followed."""
-        self.location, self.next = _text(headers.get(b"location")), None
+        self.location = _text(headers.get(b"location"))
+        self.next = None
         location = self.location
         if self.follow is not None and location is not None and status in REDIRECTS:
             decision = self.follow(status, location)

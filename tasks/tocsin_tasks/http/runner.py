@@ -76,7 +76,8 @@ class HttpRunner(Runner):
         on_limit: OnLimit = lambda *_: None,
         handshakes: HandshakeQueue | None = None,
     ) -> None:
-        self._policy, self._output_limit = settings.policy, settings.output_limit
+        self._policy = settings.policy
+        self._output_limit = settings.output_limit
         self._response_limit = settings.response_limit
         self._refused_site = lru_cache(4096)(settings.egress.refused_url)
         self._network = _network_of(settings, resolver)
@@ -108,7 +109,9 @@ class HttpRunner(Runner):
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Make the call. Raises nothing but cancellation."""
-        claimed, secrets, attempt.has_effects = attempt.claimed, attempt.secrets, False
+        claimed = attempt.claimed
+        secrets = attempt.secrets
+        attempt.has_effects = False
         try:
             task = _task_of(claimed)
             assert task is not None
@@ -195,7 +198,8 @@ class HttpRunner(Runner):
         """Send a request to a token endpoint, whose address must be allowed. Redirects are not followed."""
         target = self._checked_target(grant.url)
         response = Response(kept=Body(HeadTail(0), TOKEN_BYTES, is_evaluated=True), url=grant.url)
-        origin, request = target.origin._replace(tls=grant.tls), post_request(target, *grant.request())
+        origin = target.origin._replace(tls=grant.tls)
+        request = post_request(target, *grant.request())
         try:
             await self._connections.call(origin, request, response, head_only=False)
         except (ResponseError, OSError) as error:
@@ -211,7 +215,8 @@ class HttpRunner(Runner):
             target = self._checked_target(hop.url)
             if task.follow_redirects:
                 response.follow = partial(_following, hop, redirects_left, task, has_body=bool(outgoing.body))
-            origin, request = target.origin, outgoing.request(hop, target)
+            origin = target.origin
+            request = outgoing.request(hop, target)
             if hop.trusted and outgoing.tls is not None:
                 origin = origin._replace(tls=outgoing.tls)
             # Only a run that has sent nothing can be returned.
@@ -229,7 +234,8 @@ class HttpRunner(Runner):
                 on_connected=attempt.set_connected,
             )
             self._breaker.responded(origin, attempt.claimed_at)
-            hop, redirects_left = response.next, redirects_left - 1
+            hop = response.next
+            redirects_left = redirects_left - 1
 
     def _opening(self, attempt: Attempt, origin: Origin) -> AbstractAsyncContextManager[None]:
         target = admission_target(attempt.claimed.task, attempt.claimed.job_name)
@@ -272,7 +278,8 @@ def parse_task(fields: dict[str, Any]) -> HttpTask:
     Validation takes an eighth of a run's CPU, so its result is shared by all tasks that differ only in the path of
     the URL and in the literal values of their JSON body.
     """
-    url, body = fields["url"], fields.get("json")
+    url = fields["url"]
+    body = fields.get("json")
     site, path = split_site(url)
     shared_fields = {**fields, "url": f"{site}/" if path else url}
     if body is not None:
@@ -290,7 +297,8 @@ def _validated(text: bytes) -> HttpTask:
 def _classify_response(task: HttpTask, response: Response) -> Outcome:
     if task.completion == "callback" and response.status == 202:
         return AwaitCallback(http_status=response.status)
-    status, output = str(response.status), response.output()
+    status = str(response.status)
+    output = response.output()
     if status in task.expect_status or f"{status[0]}xx" in task.expect_status:
         return Succeeded(http_status=response.status, output=output, error=response.kept.fault)
     failure = Failure(

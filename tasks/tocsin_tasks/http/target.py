@@ -93,7 +93,8 @@ def next_hop(hop: Hop, status: int, location: str, *, has_body: bool) -> Hop | s
         return f"its Location is not allowed: {fault.detail if fault else 'the URL is too long'}"
     method = _method(hop.method, status)
     with_body = hop.with_body and method == hop.method
-    origin, target = target_of(hop.url).origin, target_of(url).origin
+    origin = target_of(hop.url).origin
+    target = target_of(url).origin
     same_origin = origin == target
     if not same_origin and with_body and has_body:
         return "it would send the request's body to another origin"

@@ -28,8 +28,10 @@ class Access(NamedTuple):
 
 def read_access(settings: Settings) -> Access:
     """Return the access, after checking that its files can be read. Raises InvalidError."""
-    url, own_namespace = settings.kubernetes_url, settings.kubernetes_own_namespace
-    token_file, ca_file = settings.kubernetes_token_file, settings.kubernetes_ca_file
+    url = settings.kubernetes_url
+    own_namespace = settings.kubernetes_own_namespace
+    token_file = settings.kubernetes_token_file
+    ca_file = settings.kubernetes_ca_file
     with _setting(
         "TOCSIN_KUBERNETES_URL",
         "use in-cluster in a pod with a service account's token, and otherwise an http(s) URL",

@@ -128,7 +128,8 @@ class Cluster:
         async with asyncio.TaskGroup() as polls:
             while True:
                 await asyncio.sleep(POLL_SECONDS)
-                waiting, self._waiting = self._waiting, {}
+                waiting = self._waiting
+                self._waiting = {}
                 for namespace, futures in waiting.items():
                     remaining = iter(futures.items())
                     while batch := dict(islice(remaining, NAMES_PER_LIST)):

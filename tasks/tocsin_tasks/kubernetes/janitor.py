@@ -39,7 +39,8 @@ class Janitor:
     """Janitor of the namespaces in the policy, used on the executor's loop."""
 
     def __init__(self, cluster: Cluster, shards: ShardMap, namespaces: set[str]) -> None:
-        self._cluster, self._shards = cluster, shards
+        self._cluster = cluster
+        self._shards = shards
         self._jobs: dict[str, dict[str, KnownJob]] = {namespace: {} for namespace in namespaces}
         self._list_at = dict.fromkeys(namespaces, -inf)
         self._changed: set[str] = set()
@@ -66,7 +67,8 @@ class Janitor:
             await asyncio.sleep(POLL_SECONDS)
 
     async def _clean(self, namespace: str) -> None:
-        jobs, is_over_quota = self._jobs[namespace], namespace in self._over_quota
+        jobs = self._jobs[namespace]
+        is_over_quota = namespace in self._over_quota
         self._over_quota.discard(namespace)
         if is_over_quota or clock.monotonic() >= self._list_at[namespace]:
             self._list_at[namespace] = clock.monotonic() + LIST_SECONDS
@@ -88,7 +90,8 @@ class Janitor:
 
     def _update(self, namespace: str, listed: list[Object]) -> None:
         """Take over a list. A finished Job is remembered until the cluster removes it; its status may come late."""
-        jobs, oldest = self._jobs[namespace], clock.monotonic() - KEEP_SECONDS
+        jobs = self._jobs[namespace]
+        oldest = clock.monotonic() - KEEP_SECONDS
         for name in [name for name, job in jobs.items() if job.has_succeeded is None or job.seen_at < oldest]:
             del jobs[name]
         for item in listed:

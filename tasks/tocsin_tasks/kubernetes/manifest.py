@@ -30,9 +30,11 @@ def attempt_of(name: str) -> tuple[RunKey, int] | None:
 
 def job_manifest(claimed: Claimed, template: Object, cron_job: Object | None = None) -> Object:
     """Return the Job for a pod template, which is not changed. Retries are left to tocsin."""
-    name, variables = name_of(claimed), run_variables(claimed)
+    name = name_of(claimed)
+    variables = run_variables(claimed)
     inherited = _inherited_metadata(cron_job) if cron_job else {}
-    metadata, spec = template.get("metadata") or {}, template["spec"] | {"restartPolicy": "Never"}
+    metadata = template.get("metadata") or {}
+    spec = template["spec"] | {"restartPolicy": "Never"}
     for field in ("initContainers", "containers"):
         if spec.get(field):
             spec[field] = [_with_variables(_without_restarts(item, field), variables) for item in spec[field]]
@@ -70,7 +72,8 @@ def _without_restarts(container: Object, field: str) -> Object:
 
 def _inherited_metadata(cron_job: Object) -> Object:
     """Return the metadata that the CronJob's own Jobs have."""
-    template, own = cron_job["spec"]["jobTemplate"].get("metadata") or {}, cron_job.get("metadata") or {}
+    template = cron_job["spec"]["jobTemplate"].get("metadata") or {}
+    own = cron_job.get("metadata") or {}
     metadata = {field: template.get(field) or {} for field in ("labels", "annotations")}
     if "uid" in own:
         # Argo CD would prune a Job with an application's label and no owner. Not the controller: the CronJob would

@@ -64,7 +64,8 @@ class PodLog(BoundedLog):
 
     async def read(self, container: str, fetch: Fetch, *, has_ended: bool) -> list[bytes]:
         """Return the new lines of a container, each beginning with its time; an empty one stands for a gap."""
-        position, lines = self._positions[container], []
+        position = self._positions[container]
+        lines = []
         for tail in TAIL_LINES if position.is_flooded else (None, *TAIL_LINES):
             query = {"sinceTime": position.second and f"{position.second.decode()}Z", "tailLines": tail}
             text = await fetch(
@@ -93,7 +94,8 @@ class PodLog(BoundedLog):
         """Add the results of `read` in the order of their times; `with_names` marks each line with its container."""
         entries = []
         for container, lines in lines_by_container.items():
-            prefix, order = f"[{container}] ".encode() if with_names else b"", b""
+            prefix = f"[{container}] ".encode() if with_names else b""
+            order = b""
             for line in lines:
                 time, _, text = line.partition(b" ")
                 order = max(order, time)  # the lines of stdout and stderr are not strictly in order

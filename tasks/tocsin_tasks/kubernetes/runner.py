@@ -39,7 +39,9 @@ from tocsin_tasks.kubernetes.pod_log import PodLog
 logger = logging.getLogger(__name__)
 EXPLAIN_SECONDS = 10.0  # interval at which the log of a waiting pod gets the cause
 LAST_READS = 5  # polls for which an outcome waits for a log that cannot be read
-_INVALID, _FORBIDDEN, _CONFLICT = (400, 422), 403, 409
+_INVALID = (400, 422)
+_FORBIDDEN = 403
+_CONFLICT = 409
 
 
 class KubernetesRunner(Runner):
@@ -48,8 +50,10 @@ class KubernetesRunner(Runner):
     resumable = True  # the Job continues and is adopted
 
     def __init__(self, settings: Settings) -> None:
-        self._policy, self._limit = settings.policy, settings.output_limit
-        self._cluster, self._live = Cluster(settings), LiveLogs(settings)
+        self._policy = settings.policy
+        self._limit = settings.output_limit
+        self._cluster = Cluster(settings)
+        self._live = LiveLogs(settings)
         namespaces = {
             grant.namespace for grants in self._policy.kubernetes.teams.values() for grant in grants
         }
@@ -61,7 +65,8 @@ class KubernetesRunner(Runner):
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Execute one attempt. Raises nothing but cancellation."""
-        claimed, policy = attempt.claimed, self._policy.kubernetes
+        claimed = attempt.claimed
+        policy = self._policy.kubernetes
         try:
             task = Task.model_validate(claimed.task).kubernetes
         except ValueError as error:
@@ -93,10 +98,14 @@ class _Job:
         self, cluster: Cluster, janitor: Janitor, attempt: Attempt, task: KubernetesTask, log: PodLog
     ) -> None:
         self._janitor = janitor
-        self._cluster, self._attempt, self._task, self._log = cluster, attempt, task, log
+        self._cluster = cluster
+        self._attempt = attempt
+        self._task = task
+        self._log = log
         self._name = name_of(attempt.claimed)
         self._path = path_of(task.namespace, "jobs", self._name)
-        self._timeout, self._deadline = attempt.claimed.timeout, attempt.deadline
+        self._timeout = attempt.claimed.timeout
+        self._deadline = attempt.deadline
         self._containers: list[str] = []  # of the template
         self._read_to_end: set[str] = set()
         self._creating: asyncio.Future[Any] | None = None
@@ -150,7 +159,8 @@ class _Job:
                 await asyncio.sleep(POLL_SECONDS)
 
     async def _create(self, is_trusted: bool) -> Failed | Skipped | Resume | None:
-        task, claimed = self._task, self._attempt.claimed
+        task = self._task
+        claimed = self._attempt.claimed
         if task.cron_job:
             job = await templates.linked_job(self._cluster, task, claimed)
         else:
@@ -214,7 +224,8 @@ class _Job:
         return verdict.interruption(job, events) or outcome
 
     async def _check_timeouts(self, job: Object, pod: Object | None) -> Failed | None:
-        now, since = clock.monotonic(), verdict.waiting_since(job, pod)
+        now = clock.monotonic()
+        since = verdict.waiting_since(job, pod)
         if since is None:
             message = f"the pod exceeded the timeout of {self._timeout:g} s"
             return failed(Reason.TIMEOUT, message) if now > self._deadline else None
@@ -236,7 +247,8 @@ class _Job:
 
     async def _read_log(self, pod: Object | None) -> ClusterError | None:
         """Read the new lines of the template's containers; return the error if one could not be read."""
-        lines, last_error = {}, None
+        lines = {}
+        last_error = None
         for name, state in verdict.states(pod).items():
             if pod and name in self._containers and name not in self._read_to_end and "waiting" not in state:
                 fetch = partial(self._fetch_log, pod["metadata"]["name"])
@@ -259,7 +271,8 @@ class _Job:
         if self._creating is not None:
             with suppress(ClusterError):
                 await self._creating
-        give_up_at, is_requested = clock.monotonic() + OVERTIME_SECONDS, False
+        give_up_at = clock.monotonic() + OVERTIME_SECONDS
+        is_requested = False
         while clock.monotonic() < min(give_up_at, self._attempt.lease_end):
             is_requested = is_requested or await self._request_deletion()
             with suppress(ClusterError):

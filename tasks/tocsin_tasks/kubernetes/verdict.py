@@ -74,7 +74,8 @@ def _outcome_of_containers(job: Object, pod: Object) -> Succeeded | Failed | Non
 
 def _has_ended_itself(pod: Object, state: Object) -> bool:
     """Return whether a container ended before a deletion of its pod: on SIGTERM a program may exit with 0."""
-    end, metadata = state.get("terminated"), pod["metadata"]
+    end = state.get("terminated")
+    metadata = pod["metadata"]
     if end is None or not end.get("finishedAt") or end.get("reason") == "ContainerStatusUnknown":
         return False
     if "deletionTimestamp" not in metadata:
@@ -88,11 +89,14 @@ def _has_ended_itself(pod: Object, state: Object) -> bool:
 
 def _failure(name: str, end: Object) -> Failed:
     code = end["exitCode"]
-    reason, text = Reason.SIGNAL if signal_of(code) else Reason.EXIT_CODE, f"ended with {code_text(code)}"
+    reason = Reason.SIGNAL if signal_of(code) else Reason.EXIT_CODE
+    text = f"ended with {code_text(code)}"
     if end.get("reason") == "OOMKilled":
-        reason, text = Reason.OUT_OF_MEMORY, f"ran out of memory ({code_text(code)})"
+        reason = Reason.OUT_OF_MEMORY
+        text = f"ran out of memory ({code_text(code)})"
     elif end.get("reason") in ("StartError", "ContainerCannotRun"):
-        code, text = NOT_EXECUTABLE, f"could not start (exit code {NOT_EXECUTABLE}): {end.get('message', '')}"
+        code = NOT_EXECUTABLE
+        text = f"could not start (exit code {NOT_EXECUTABLE}): {end.get('message', '')}"
     return Failed(failure=Failure(reason=reason, exit_code=code), error=f"the container {name} {text}")
 
 

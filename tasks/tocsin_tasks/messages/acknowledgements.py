@@ -41,8 +41,10 @@ class Bundle:
     """Message with several runs, which is settled with the last of them. If one is requeued, all are."""
 
     def __init__(self, message: Any, runs: int) -> None:
-        self.message, self.delivery_info = message, message.delivery_info
-        self.unsettled, self.verdict = runs, Verdict.ACK
+        self.message = message
+        self.delivery_info = message.delivery_info
+        self.unsettled = runs
+        self.verdict = Verdict.ACK
 
 
 class Acknowledgements:
@@ -87,7 +89,8 @@ class Acknowledgements:
                 bundle.verdict = verdict
             if bundle.unsettled:
                 return
-            message, verdict = bundle.message, bundle.verdict
+            message = bundle.message
+            verdict = bundle.verdict
         if message.channel is None:
             return
         self._waiting.append((message, verdict))

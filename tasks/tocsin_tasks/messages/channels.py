@@ -17,7 +17,9 @@ class ChannelConsumers:
         self, connection: Any, queues: Sequence[Any], on_channel: Callable[[Any], None], **options: Any
     ) -> None:
         """`on_channel` prepares each channel after the default one."""
-        self._connection, self._on_channel, self._options = connection, on_channel, options
+        self._connection = connection
+        self._on_channel = on_channel
+        self._options = options
         self.channel = connection.default_channel
         self.on_message: Callable[[Any], None] | None = None
         self.consumers: list[Any] = []

@@ -57,4 +57,5 @@ def pause_while_blocked(dispatcher: Any) -> None:
     def resume() -> None:
         dispatcher.enabled = True
 
-    connection.on_blocked, connection.on_unblocked = pause, resume
+    connection.on_blocked = pause
+    connection.on_unblocked = resume

@@ -68,7 +68,8 @@ def corked(connection: Any) -> Iterator[None]:
     if transport is None:
         yield
         return
-    write, waiting = transport._write, bytearray()
+    write = transport._write
+    waiting = bytearray()
     transport._write = waiting.extend
     try:
         yield

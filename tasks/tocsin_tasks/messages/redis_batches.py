@@ -47,7 +47,8 @@ def with_backlog(on_message: OnMessage, accept: Any) -> OnMessage:
 
     def receive(message: Any) -> None:
         on_message(message)
-        channel, queue = message.channel, message.delivery_info.get("routing_key")
+        channel = message.channel
+        queue = message.delivery_info.get("routing_key")
         if count := min(MAX_BATCH, channel.qos.can_consume_max_estimate()) if queue else 0:
             keys = [
                 channel.global_keyprefix + key

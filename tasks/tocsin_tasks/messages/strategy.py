@@ -55,7 +55,8 @@ class Delivery:
 
 def strategy(task: Any, app: Any, consumer: Any, **_: Any) -> Callable[..., None]:
     """Return the function that receives the messages of a task. Celery calls this per task and connection."""
-    acks, submit = app.acks, app.submit
+    acks = app.acks
+    submit = app.submit
     acks.attach(consumer)
     kind = task.name.removeprefix(TASK_PREFIX)
 

@@ -45,7 +45,8 @@ class NoticeRunner(Runner):
     """Runner of the channels of all teams."""
 
     def __init__(self, settings: Settings, http: Runner) -> None:
-        self._settings, self._http = settings, http
+        self._settings = settings
+        self._http = http
         api = (settings.api_public_url or settings.api_url).rstrip("/")
         self._console = "" if settings.console == "off" else f"{api}/ui/"
 
@@ -105,7 +106,8 @@ class NoticeRunner(Runner):
 
     async def _call(self, attempt: Attempt, task: NoticeTask, body: Body) -> Outcome:
         """Send the body with the HTTP runner, which receives a task of its own kind."""
-        claimed, secrets = attempt.claimed, attempt.secrets.values
+        claimed = attempt.claimed
+        secrets = attempt.secrets.values
         url = fill_secrets(task.slack or task.webhook or "", secrets)
         if task.slack or url.startswith(_SLACK):
             body = messages.escaped_for_slack(body)

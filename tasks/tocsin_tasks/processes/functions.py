@@ -46,7 +46,8 @@ class FunctionRunner(ProcessRunner):
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Execute one attempt. Raises nothing but cancellation."""
-        claimed, secrets = attempt.claimed, attempt.secrets.values
+        claimed = attempt.claimed
+        secrets = attempt.secrets.values
         try:
             task = FunctionTask.model_validate(claimed.task["function"])
         except ValueError as error:
@@ -58,13 +59,20 @@ class FunctionRunner(ProcessRunner):
         arguments = map_texts([list(task.args), task.kwargs], lambda text: fill_secrets(text, secrets))
         with tempfile.TemporaryFile() as report:
             call = {
-                "modules": self.settings.function_modules, "path": sys.path, "name": task.name,
-                "arguments": arguments, "report": report.fileno(),
-            }  # fmt: skip
+                "modules": self.settings.function_modules,
+                "path": sys.path,
+                "name": task.name,
+                "arguments": arguments,
+                "report": report.fileno(),
+            }
             program = Program(
-                arguments=[sys.executable, *_CHILD], environment=variables.environment(), directory=None,
-                stdin=json.dumps(call).encode(), grace=task.stop_grace_sec, options={"pass_fds": [report.fileno()]},
-            )  # fmt: skip
+                arguments=[sys.executable, *_CHILD],
+                environment=variables.environment(),
+                directory=None,
+                stdin=json.dumps(call).encode(),
+                grace=task.stop_grace_sec,
+                options={"pass_fds": [report.fileno()]},
+            )
             try:
                 ended = await self.execute(attempt, program)
             except OSError as error:
@@ -74,7 +82,8 @@ class FunctionRunner(ProcessRunner):
 
     def _outcome(self, attempt: Attempt, ended: ProgramExit, report: IO[bytes]) -> Outcome:
         """Return the outcome from the child's report: a line with its kind, then the result or the exception."""
-        kind, mask = report.readline(), attempt.secrets.mask
+        kind = report.readline()
+        mask = attempt.secrets.mask
         has_returned = ended.timeout is None and not ended.code
         if has_returned and attempt.claimed.lease.of and kind != b"result\n":
             # A workflow must not take the function's log, or a description of its result, for the result.

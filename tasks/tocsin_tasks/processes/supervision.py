@@ -66,7 +66,8 @@ class ProgramExit:
     def outcome(self, subject: str) -> Outcome:
         """Return the outcome; `subject` names the program in errors."""
         if self.timeout is not None:
-            reason, error = Reason.TIMEOUT, f"{subject} exceeded the timeout of {self.timeout:g} s"
+            reason = Reason.TIMEOUT
+            error = f"{subject} exceeded the timeout of {self.timeout:g} s"
         elif not self.code:
             return Succeeded(output=self.output)
         else:
@@ -87,9 +88,13 @@ class Guard:
         self._graces[session] = grace
         if not self._send(f"{session} {grace}\n"):
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", guard.__file__], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL, bufsize=0, start_new_session=True,
-            )  # fmt: skip
+                [sys.executable, "-I", "-S", guard.__file__],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                bufsize=0,
+                start_new_session=True,
+            )
             self._send("".join(f"{session} {grace}\n" for session, grace in self._graces.items()))
 
     def forget(self, session: int) -> None:
@@ -112,7 +117,8 @@ class ProcessRunner(Runner):
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self._logs, self._guard = LiveLogs(settings), Guard()
+        self._logs = LiveLogs(settings)
+        self._guard = Guard()
 
     def loops(self) -> Sequence[Coroutine[Any, Any, None]]:
         """Return the writer of the live logs."""
@@ -146,10 +152,15 @@ class ProcessRunner(Runner):
             for pipe in pipes:
                 _set_owner(pipe.write_end, user)
             process = await asyncio.create_subprocess_exec(
-                *shell, *program.arguments,
-                env={**program.environment, **run_variables(attempt.claimed)}, stdin=subprocess.PIPE,
-                stdout=pipes[0].write_end, stderr=pipes[1].write_end, start_new_session=True, **program.options,
-            )  # fmt: skip
+                *shell,
+                *program.arguments,
+                env={**program.environment, **run_variables(attempt.claimed)},
+                stdin=subprocess.PIPE,
+                stdout=pipes[0].write_end,
+                stderr=pipes[1].write_end,
+                start_new_session=True,
+                **program.options,
+            )
         finally:
             for pipe in pipes:
                 os.close(pipe.write_end)
@@ -186,7 +197,8 @@ def _set_owner(pipe: int, user: int | None) -> None:
 
 async def _stop_session(session: int, grace: float) -> None:
     """Return when the session is empty. SIGKILL is repeated, because a process may have just changed its group."""
-    family, kill_at = Family(session), clock.monotonic() + grace
+    family = Family(session)
+    kill_at = clock.monotonic() + grace
     has_members = family.signal(signal.SIGTERM)
     while has_members:
         await asyncio.sleep(POLL_INTERVAL)

@@ -86,7 +86,8 @@ from tocsin_tasks.workflows.stream_writer import StreamWriter
 from tocsin_tasks.workflows.waiting import wait_for_any
 
 logger = logging.getLogger(__name__)
-DETAILS_SECONDS, BEAT_SECONDS = 1.0, 10.0
+DETAILS_SECONDS = 1.0
+BEAT_SECONDS = 10.0
 OUTAGE_SECONDS = 0.5  # pause before a step asks an unavailable shard again
 SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
 CLEANUP_SECONDS = 10.0  # less than the executor's CLOSE_SECONDS, in which a drain stores the last results
@@ -107,9 +108,12 @@ class _Heartbeats:
     def __init__(
         self, attempt: Attempt, journal_of: Callable[[RunKey], Journal], seal: Callable[[Any], Awaitable[Any]]
     ) -> None:
-        self._attempt, self._journal_of, self._seal = attempt, journal_of, seal
+        self._attempt = attempt
+        self._journal_of = journal_of
+        self._seal = seal
         self._stored_details: Any = None
-        self._last, self._stored_at = inf, -inf
+        self._last = inf
+        self._stored_at = -inf
         self._unstored_beat: datetime | None = None
         self.has_beaten = False
 
@@ -136,7 +140,8 @@ class _Heartbeats:
 
     async def store_details(self) -> None:
         """Store the last heartbeat if the attempt has its own run; without new details, every BEAT_SECONDS."""
-        details, at = self._attempt.details, self._unstored_beat
+        details = self._attempt.details
+        at = self._unstored_beat
         if at is None or self._attempt.slots is None:
             return
         has_changed = details is not None and details != self._stored_details
@@ -168,12 +173,14 @@ class ActivityRunner(Runner):
 
     def __init__(self, settings: Settings, catalog: Catalog, host: Host | None) -> None:
         """`host` is the program that contains the worker, and runs its async activities."""
-        self._catalog, self._host = catalog, host
+        self._catalog = catalog
+        self._host = host
         self._is_async: dict[str, bool] = {}  # by activity
         # The workflow runner shares the journals and the codec.
         self.journals = {shard: Journal(shard) for shard in settings.shards.shards}
         self.values = codec.load(settings.workflow_codec, strict=True)
-        self._limit, self._shards = result_limit(settings.output_limit), settings.shards
+        self._limit = result_limit(settings.output_limit)
+        self._shards = settings.shards
         self._threads = ActivityThreads(settings.activity_slots)
         self._thread = SideThread("activities", self._threads)
 
@@ -218,7 +225,8 @@ class ActivityRunner(Runner):
             attempt.claimed.lease.of or attempt.key, source, self._seal_items, self._write_items
         )
         crash_points.point("activity-begun")
-        loop, began = asyncio.get_running_loop(), clock.monotonic()
+        loop = asyncio.get_running_loop()
+        began = clock.monotonic()
         call: Future[None] = Future()  # running while the team's function does
         work = self._thread.start(
             partial(self._execute, attempt, activity, heartbeats, info, stream, loop, call)
@@ -304,12 +312,17 @@ class ActivityRunner(Runner):
 
         workflow = attempt.claimed.lease.of
         context = ActivityContext(
-            info, heartbeats.beat, TeamMessenger(self._shards, attempt.claimed.namespace, self.values), emit,
-            variants=task.get("variants", ()), is_needed=is_needed,
+            info,
+            heartbeats.beat,
+            TeamMessenger(self._shards, attempt.claimed.namespace, self.values),
+            emit,
+            variants=task.get("variants", ()),
+            is_needed=is_needed,
             child=str(own_run(workflow, task["child"])) if workflow and "child" in task else "",
-        )  # fmt: skip
+        )
         running.set(context)
-        arguments, function = attempt.arguments_payload or Payload(task), _in_scope(activity, attempt, call)
+        arguments = attempt.arguments_payload or Payload(task)
+        function = _in_scope(activity, attempt, call)
         attempt.arguments_payload = None
         if self._host is not None and is_async(activity.function):
             function = partial(self._host.call, function)
@@ -343,7 +356,8 @@ class ActivityRunner(Runner):
         outcome = failed(
             Reason.PERMANENT if is_permanent(error, non_retryable) else Reason.RAISED, describe(error)
         )
-        mask, details = attempt.secrets.mask, data.details_of(error)
+        mask = attempt.secrets.mask
+        details = data.details_of(error)
         try:
             traceback = self.values.seal(traceback_of(error, mask.text if mask else str))
             return replace(
@@ -416,7 +430,8 @@ def _in_scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]
 @contextmanager
 def _scope(activity: Activity[..., Any], attempt: Attempt, call: Future[None]) -> Iterator[None]:
     """Surround the team's function with span and hooks, in its own thread or task; raise `_RaisedError`."""
-    info, logged = running.get().info, None
+    info = running.get().info
+    logged = None
     if not call.set_running_or_notify_cancel():
         raise _RaisedError(ActivityCancelled("the activity was cancelled before its start"))
     try:

@@ -32,7 +32,9 @@ class ActivityThreads(ThreadPoolExecutor):
 
     def __init__(self, slots: int) -> None:
         super().__init__()
-        self._size, self._started, self._busy = slots + MAX_STUCK, 0, 0
+        self._size = slots + MAX_STUCK
+        self._started = 0
+        self._busy = 0
         self._lock = threading.Lock()
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
 
@@ -107,7 +109,8 @@ def ending_forks() -> Iterator[None]:
 
     Otherwise the process would run the worker's code, on the connections of the worker.
     """
-    pid, code = os.getpid(), 0
+    pid = os.getpid()
+    code = 0
     try:
         yield
     except BaseException as error:

@@ -44,8 +44,12 @@ class Advancer:
     """Workflow task of a restored workflow. `group` has the slots of local activities."""
 
     def __init__(self, reader: Reader, workflow: Execution, group: SlotGroup, placement: Placement) -> None:
-        self._reader, self._code, self._attempt = reader, reader.code, reader.attempt
-        self._workflow, self._group, self._placement = workflow, group, placement
+        self._reader = reader
+        self._code = reader.code
+        self._attempt = reader.attempt
+        self._workflow = workflow
+        self._group = group
+        self._placement = placement
         workflow.find_successor = placement.successor if placement.own else None
         self._activities = LocalActivities(self._attempt, group)
         claimed = self._attempt.claimed
@@ -93,7 +97,9 @@ class Advancer:
 
     async def _decide(self, new: NewInput) -> None:
         """Pass input to the code, and add its decisions to the draft."""
-        workflow, events, inputs = self._workflow, [], new.inputs
+        workflow = self._workflow
+        events = []
+        inputs = new.inputs
         if inputs and inputs[0].kind is Kind.REPAIR:
             repair, *inputs = inputs
             events = await self._repair(repair, inputs)
@@ -133,7 +139,8 @@ class Advancer:
             raise OutsideError(f"release {placement.own.name} refuses the arguments: {error}")
 
     async def _repair(self, repair: Event, inbox: Sequence[Event]) -> list[Event]:
-        script, workflow = repair.data, self._workflow
+        script = repair.data
+        workflow = self._workflow
         data: EventData = {"from": script["from"], "to": str(self._attempt.key), "event": script["event"]}
         data = with_deadline(data, script["deadline"], self._attempt.claimed)
         self._draft.consumed.append(repair)
@@ -142,8 +149,10 @@ class Advancer:
 
     async def _execute_locally(self) -> NewInput:
         """Start the activities that have slots, and wait for the first end; return the new input."""
-        activities, page = self._activities, HistoryPage()
-        since, runs = clock.monotonic(), activities.must_be_runs(self._workflow.awaits)
+        activities = self._activities
+        page = HistoryPage()
+        since = clock.monotonic()
+        runs = activities.must_be_runs(self._workflow.awaits)
         # An activity is stored before it starts: another release might give its idempotency key to another one.
         if runs or self._draft.emitted or activities.ready:
             page = await self._write(runs)

@@ -25,7 +25,8 @@ from tocsin_tasks.workflows.workflow_code import WorkflowCode
 logger = logging.getLogger(__name__)
 MAX_WORKFLOWS = 5000
 MAX_BYTES = 256 * 1024 * 1024
-MIN_CHECK_SECONDS, MAX_CHECK_SECONDS = 1.0, 300.0
+MIN_CHECK_SECONDS = 1.0
+MAX_CHECK_SECONDS = 300.0
 MAX_CHECKS = 500  # in one sweep, for each shard
 
 
@@ -45,7 +46,8 @@ class WorkflowCache:
     """Cache that evicts the least recently used workflow. Used on the executor's loop."""
 
     def __init__(self, code: WorkflowCode, journal_of: Callable[[RunKey], Journal]) -> None:
-        self._code, self._journal_of = code, journal_of
+        self._code = code
+        self._journal_of = journal_of
         self._entries: OrderedDict[RunKey, _Entry] = OrderedDict()
         self._size = 0
 
@@ -99,7 +101,8 @@ class WorkflowCache:
     async def _measure(self, key: RunKey, entry: _Entry) -> None:
         size = await self._code.call(entry.workflow, entry.workflow.variable_bytes)
         if self._entries.get(key) is entry and size > entry.size:
-            growth, entry.size = size - entry.size, size
+            growth = size - entry.size
+            entry.size = size
             self._grow(growth)
 
     def _grow(self, size: int) -> None:

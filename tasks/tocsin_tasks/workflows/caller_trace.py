@@ -27,11 +27,16 @@ def workflow_spans(key: RunKey, workflow: Execution, end: Event) -> Iterator[Spa
     trace, parent, is_sampled = traces.caller(workflow.context) or (0, 0, False)
     if is_sampled:
         yield Span(
-            name=f"workflow {workflow.workflow.name}", trace=trace, id=_span_of(key), parent=parent,
-            begin=key.scheduled_at, end=clock.now(), kind="consumer",
+            name=f"workflow {workflow.workflow.name}",
+            trace=trace,
+            id=_span_of(key),
+            parent=parent,
+            begin=key.scheduled_at,
+            end=clock.now(),
+            kind="consumer",
             error=None if end.kind is Kind.SUCCEEDED else end.kind.value,
             attributes={"tocsin.run": str(key), "tocsin.workflow": workflow.workflow_id},
-        )  # fmt: skip
+        )
 
 
 def activity_span(info: ActivityInfo, lease: Lease) -> AbstractContextManager[None]:
@@ -45,8 +50,10 @@ def _current_span(info: ActivityInfo, lease: Lease) -> Iterator[None]:
 
     name = f"activity {info.name}"
     attributes: dict[str, Any] = {
-        "tocsin.run": info.run_id, "tocsin.attempt": info.attempt, "tocsin.workflow": info.workflow_id,
-    }  # fmt: skip
+        "tocsin.run": info.run_id,
+        "tocsin.attempt": info.attempt,
+        "tocsin.workflow": info.workflow_id,
+    }
     if lease.of is None or (caller := traces.caller(info.context)) is None:
         # Without a caller's trace, the parent is the attempt's own trace, as for the target of an HTTP task.
         parent = traces.headers(lease.key, lease.attempt, lease.token) or info.context
@@ -65,9 +72,15 @@ def _current_span(info: ActivityInfo, lease: Lease) -> Iterator[None]:
         raise
     finally:
         ended = Span(
-            name=name, trace=trace, id=span, parent=_span_of(lease.of), begin=begin, end=clock.now(), error=error,
+            name=name,
+            trace=trace,
+            id=span,
+            parent=_span_of(lease.of),
+            begin=begin,
+            end=clock.now(),
+            error=error,
             attributes=attributes,
-        )  # fmt: skip
+        )
         traces.record(lambda: [ended] if is_sampled else [])
 
 

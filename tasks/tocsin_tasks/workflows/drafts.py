@@ -57,7 +57,8 @@ class Draft:
     def parts(self, workflow: Execution) -> list[WorkflowTask]:
         """Return the workflow tasks to store in order. A new chapter deletes those before the previous one."""
         events = _with_late_signals(self.events, self.unread) if self.unread else self.events
-        size, forget = 0, 0
+        size = 0
+        forget = 0
         for event in events:
             size += event.size
             if event.kind is Kind.CONTINUED:
@@ -84,7 +85,9 @@ class Draft:
         )
 
     def _divide(self, whole: WorkflowTask, workflow: Execution) -> list[WorkflowTask]:
-        events, is_over, mailbox = list(whole.events), workflow.is_over, workflow.mailbox
+        events = list(whole.events)
+        is_over = workflow.is_over
+        mailbox = workflow.mailbox
         run_sizes = {run.seq: json_size(run.definition) for run in self.child_runs}
         sizes = [event.size + run_sizes.get(event.seq, 0) for event in events]
         bounds = self._bounds(
@@ -92,9 +95,11 @@ class Draft:
         )
         runs = self._runs_by_part(bounds, is_over) if len(bounds) > 2 else [self.child_runs]
         earlier = structs.replace(whole, unread=(), forget=0, cancelled_rows=0)
-        parts, emitted = [], self.emitted
+        parts = []
+        emitted = self.emitted
         for (start, end), child_runs in zip(pairwise(bounds), runs, strict=True):
-            part, is_last = events[start:end], end == len(events)
+            part = events[start:end]
+            is_last = end == len(events)
             if has_more := not is_last and events[end].kind not in INPUTS:
                 part[-1] = replace(part[-1], data=part[-1].data | {"more": True})
             # A worker that continues within a step emits again what follows the stored decisions.
@@ -103,7 +108,8 @@ class Draft:
                 if is_last
                 else bisect_right(emitted, self.history + end - has_more, key=itemgetter(0))
             )
-            items, emitted = emitted[:count], emitted[count:]
+            items = emitted[:count]
+            emitted = emitted[count:]
             parts.append(
                 structs.replace(
                     whole if is_last else earlier,
@@ -127,7 +133,8 @@ class Draft:
             earliest = next((n for n, event in enumerate(events) if "timers" in event.data), len(events))
         inputs = (n for n, event in enumerate(events) if event.kind in INPUTS)
         latest = max(inputs, default=0) if may_be_undone else len(events)
-        bounds, size = [0], 0
+        bounds = [0]
+        size = 0
         for n, event_size in enumerate(sizes):
             if earliest < n <= latest and (n - bounds[-1] >= MAX_PART_EVENTS or size >= MAX_PART_BYTES):
                 bounds.append(n)
@@ -152,7 +159,8 @@ class Draft:
 
 def unrecorded(inputs: Sequence[Event], events: Sequence[Event]) -> list[Event]:
     """Return the inputs without the items of the inbox that these events contain."""
-    recorded, merged = {(event.kind, event.item) for event in events if event.item}, _merged_signals(events)
+    recorded = {(event.kind, event.item) for event in events if event.item}
+    merged = _merged_signals(events)
     return [
         event for event in inputs if (event.kind, event.item) not in recorded and id(event.data) not in merged
     ]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
-VARIABLE, SEED = "PYTHONHASHSEED", "0"
+VARIABLE = "PYTHONHASHSEED"
+SEED = "0"
 
 
 def share() -> None:

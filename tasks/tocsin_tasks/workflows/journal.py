@@ -130,7 +130,8 @@ class Journal:
         self, results: Sequence[Result], is_shared: bool = True
     ) -> Sequence[tuple[RunStatus | None, HistoryPage]]:
         async def work(conn: Connection) -> list[tuple[RunStatus | None, HistoryPage]]:
-            plain, remaining = list[Result](), list[Result]()
+            plain = list[Result]()
+            remaining = list[Result]()
             for result in results:
                 (plain if result.workflow_task and result.workflow_task.is_plain else remaining).append(
                     result

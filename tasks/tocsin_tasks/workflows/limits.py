@@ -35,7 +35,8 @@ def with_deadline(reset: EventData, previous: datetime | str | None, claimed: Cl
     """Return the data of a reset with the workflow's deadline. If that has passed, the timeout begins again."""
     if previous is None:
         return reset
-    at, now = datetime.fromisoformat(previous) if isinstance(previous, str) else previous, clock.now()
+    at = datetime.fromisoformat(previous) if isinstance(previous, str) else previous
+    now = clock.now()
     return reset | {"deadline": at.isoformat()} if at > now else reset | deadline(claimed, now)
 
 

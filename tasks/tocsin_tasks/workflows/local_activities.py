@@ -59,7 +59,8 @@ class LocalActivities:
     """Local activities of one workflow task. Used on the executor's loop."""
 
     def __init__(self, workflow: Attempt, group: SlotGroup) -> None:
-        self._workflow, self._group = workflow, group
+        self._workflow = workflow
+        self._group = group
         self._pools = group.settings.pool_names
         self._admission = group.attempts.admission
         self._ready: list[ChildRun] = []  # have a slot, but have not started
@@ -145,7 +146,9 @@ class LocalActivities:
 
         Then those that are `stored` as runs are passed on, and the others are returned to become runs.
         """
-        ready, self._ready, queued = self._ready, [], []
+        ready = self._ready
+        self._ready = []
+        queued = []
         for child in ready:
             if hold and child not in stored:
                 self._admission.release(self._slots.pop(child.seq))
@@ -167,7 +170,8 @@ class LocalActivities:
             async with self._workflow.without_slot():  # the activities have slots of their own
                 await wait_for_any(works, LOCAL_SECONDS - QUICK_SECONDS)
         finished = [running for running in self._running.values() if running.work.done()]
-        ended, runs = [], []
+        ended = []
+        runs = []
         for running in finished or self._running.values():
             result = running.attempt.result
             if finished and result is not None and result.ending is Ending.SUCCEEDED:
@@ -226,9 +230,13 @@ class LocalActivities:
         )
         deadline = clock.monotonic() + claimed.timeout
         return Attempt(
-            claimed=claimed, deadline=deadline, lease_end=deadline, slot=self._slots.pop(child.seq),
-            workflow_token=workflow.lease.token, arguments_payload=self._payloads.pop(child.seq, None),
-        )  # fmt: skip
+            claimed=claimed,
+            deadline=deadline,
+            lease_end=deadline,
+            slot=self._slots.pop(child.seq),
+            workflow_token=workflow.lease.token,
+            arguments_payload=self._payloads.pop(child.seq, None),
+        )
 
 
 def _is_quick(child: ChildRun) -> bool:

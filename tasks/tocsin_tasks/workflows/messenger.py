@@ -58,9 +58,13 @@ class TeamMessenger:
         """Send a message unless this activity has sent it before, which may have ended its receiver."""
         context = current("a message")
         request_key = idempotency.key_for(
-            namespace=self.namespace, principal="", method="MESSAGE", path=workflow_id,
-            key=" ".join((context.info.run_id, *context.variants[-1:])), body=b"",
-        )  # fmt: skip
+            namespace=self.namespace,
+            principal="",
+            method="MESSAGE",
+            path=workflow_id,
+            key=" ".join((context.info.run_id, *context.variants[-1:])),
+            body=b"",
+        )
 
         def work(conn: Connection, key: RunKey) -> None:
             try:

@@ -94,7 +94,9 @@ def _serve(database: Database, sender: Sender, stopping: threading.Event) -> Non
 
 def send_pending(database: Database, sender: Sender) -> bool:
     """Send the rows, oldest first; return False if some must be retried. Raises errors that concern all rows."""
-    position, failures, last_error = 0, 0, None
+    position = 0
+    failures = 0
+    last_error = None
     while rows := database.execute(_PENDING, after=position, limit=BATCH):
         position = rows[-1][1]
         for row_id, _ in rows:
@@ -103,7 +105,8 @@ def send_pending(database: Database, sender: Sender) -> bool:
             except RefusedError as error:
                 if error.status in _GENERAL_STATUSES:
                     raise
-                failures, last_error = failures + 1, error
+                failures = failures + 1
+                last_error = error
     if failures:
         logger.error("outbox_starts_delayed count=%d: %s", failures, last_error)
     return not failures

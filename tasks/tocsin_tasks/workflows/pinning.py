@@ -54,7 +54,9 @@ class Placement:
 
     def __init__(self, claimed: Claimed, registered: Releases, settings: Settings, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._claimed, self._releases, self._has_celery_app = claimed, registered, bool(settings.celery_app)
+        self._claimed = claimed
+        self._releases = registered
+        self._has_celery_app = bool(settings.celery_app)
         task = claimed.task[WORKFLOW]
         self._is_query = task["name"] == QUERY_ENDED
         self._work = Work(
@@ -95,7 +97,8 @@ class Placement:
 
     def successor(self, values: StoredArguments) -> str | None:
         """Return the release that executes the next chapter, if that is another one; any thread."""
-        own, function = self.own, self._work.function
+        own = self.own
+        function = self._work.function
         current = next(iter(self._releases.having(self._work)), own)
         if own is None or current is None or current is own:
             return None
@@ -155,7 +158,8 @@ class ReleaseDirectory:
     """Registration of this worker's release, and its view of all releases."""
 
     def __init__(self, settings: Settings, catalog: Catalog) -> None:
-        self._settings, self._catalog = settings, catalog
+        self._settings = settings
+        self._catalog = catalog
         shard = settings.shards.shards[0]
         self._connection = ShardConnection(shard.dsn, shard.name)
         # Read once, since a deployment may replace the files.
@@ -185,10 +189,8 @@ class ReleaseDirectory:
             if (now := clock.monotonic()) < self._valid_until:
                 return
             try:
-                self._releases, self._valid_until = (
-                    await self._connection.run(self._read),
-                    now + REFRESH_SECONDS,
-                )
+                self._releases = await self._connection.run(self._read)
+                self._valid_until = now + REFRESH_SECONDS
             except ShardUnavailableError:
                 if not self._releases.ranked:
                     raise

@@ -115,7 +115,8 @@ class Reader:
         if not any(event.precedes for event in inputs):
             return inputs
         await self.journal.delay_messages(self.attempt.claimed.lease)
-        page, items = await self.read(self.attempt.key, -1), {(event.kind, event.item) for event in inputs}
+        page = await self.read(self.attempt.key, -1)
+        items = {(event.kind, event.item) for event in inputs}
         if page.hold == "pause":
             return inputs
         late = [
@@ -142,13 +143,15 @@ def open_page(page: HistoryPage, values: Values) -> None:
     for event in page.history:
         if event.kind in (Kind.STARTED, Kind.CONTINUED):
             rules_of_chapter(event.data)
-    stored, page.inbox = page.inbox, []
+    stored = page.inbox
+    page.inbox = []
     try:
         for event in stored:
             page.inbox.append(_opened(event, values, may_wait=page.hold != Kind.CANCEL))
         page.queries = [_opened(query, values, may_wait=True) for query in page.queries]
     except CodecError as error:
-        page.unreadable, page.queries = str(error), []
+        page.unreadable = str(error)
+        page.queries = []
 
 
 def _opened(event: Event, values: Values, *, may_wait: bool) -> Event:

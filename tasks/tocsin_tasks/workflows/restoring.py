@@ -51,13 +51,17 @@ class Restorer:
     """Restorer of one workflow. `workflow` is the execution so far, which the caller must discard after an error."""
 
     def __init__(self, reader: Reader, cached: Execution | None, placement: Placement) -> None:
-        self._reader, self._code, self._claimed = reader, reader.code, reader.attempt.claimed
-        self._key, self._placement = reader.attempt.key, placement
+        self._reader = reader
+        self._code = reader.code
+        self._claimed = reader.attempt.claimed
+        self._key = reader.attempt.key
+        self._placement = placement
         self.workflow = cached
 
     async def restore(self) -> tuple[Execution, NewInput]:
         """Return the workflow and its new input. Raises NotNowError, and the errors of reading and replaying."""
-        claimed, cached = self._claimed, self.workflow
+        claimed = self._claimed
+        cached = self.workflow
         # A repaired child has a history.
         if claimed.is_first and not claimed.has_messages and "runId" not in claimed.task["workflow"]:
             return await self._start(HistoryPage())

@@ -65,7 +65,9 @@ class WorkflowRunner(Runner):
 
     def __init__(self, activities: SlotGroup, journals: Mapping[Shard, Journal], values: Values) -> None:
         """`activities` are the slots of local activities."""
-        self._activities, self._journals, self._shards = activities, journals, activities.settings.shards
+        self._activities = activities
+        self._journals = journals
+        self._shards = activities.settings.shards
         self._code = WorkflowCode(values)
         self._releases = ReleaseDirectory(activities.settings, activities.worker.catalog)
         self._cache = WorkflowCache(self._code, self._journal_of)

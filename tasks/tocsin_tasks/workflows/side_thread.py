@@ -146,7 +146,8 @@ class SideThread:
         with self._lock:
             if self._call is None or (ident := self._thread.ident) is None:
                 return ""
-            now, cpu = monotonic(), _cpu_seconds(ident)
+            now = monotonic()
+            cpu = _cpu_seconds(ident)
             start, watched = self._call
             state = (start, watched.progress if watched else 0, len(self._stacks))
             if self._seen[0] != state:

@@ -35,8 +35,12 @@ class StreamWriter:
         seal: Callable[[list[Any]], Awaitable[list[Any]]],
         write: Callable[[Chunk], Awaitable[None]],
     ) -> None:
-        self._workflow, self._source, self._seal, self._write = workflow, source, seal, write
-        self._loop, self._lock = asyncio.get_running_loop(), threading.Lock()
+        self._workflow = workflow
+        self._source = source
+        self._seal = seal
+        self._write = write
+        self._loop = asyncio.get_running_loop()
+        self._lock = threading.Lock()
         self._unwritten: deque[tuple[Any, int]] = deque()
         self._size = 0
         self.has_items = False
@@ -51,7 +55,8 @@ class StreamWriter:
             self._unwritten.append((value, size))
             self._size += size
             self.has_items = True
-            must_start, self._is_started = not self._is_started, True
+            must_start = not self._is_started
+            self._is_started = True
         if must_start:
             with suppress(RuntimeError):  # the loop is closed, because the process is shutting down
                 self._loop.call_soon_threadsafe(self._start)
@@ -91,7 +96,8 @@ class StreamWriter:
                 await asyncio.sleep(PAUSE_SECONDS)
 
     def _take(self) -> list[Any]:
-        values, taken = [], 0
+        values = []
+        taken = 0
         with self._lock:
             while self._unwritten and taken < CHUNK_BYTES:
                 value, size = self._unwritten.popleft()

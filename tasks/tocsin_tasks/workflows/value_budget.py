@@ -18,7 +18,8 @@ class ValueBudget:
 
     def __init__(self) -> None:
         self._loaded: dict[object, int] = {}
-        self._turn, self._released = asyncio.Lock(), asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._released = asyncio.Event()
 
     @asynccontextmanager
     async def turn(self, holder: object) -> AsyncIterator[None]:

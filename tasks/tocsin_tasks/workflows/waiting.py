@@ -22,10 +22,8 @@ async def wait_for_any(futures: Sequence[asyncio.Future[Any]], seconds: float) -
         if not waiter.done():
             waiter.set_result(None)
 
-    by_tick, tick = (
-        _waiters.get(loop) or _waiters.setdefault(loop, {}),
-        ceil((loop.time() + seconds) / _TICK_SECONDS),
-    )
+    by_tick = _waiters.get(loop) or _waiters.setdefault(loop, {})
+    tick = ceil((loop.time() + seconds) / _TICK_SECONDS)
     if (waiters := by_tick.get(tick)) is None:
         waiters = by_tick[tick] = set()
         loop.call_at(tick * _TICK_SECONDS, _time_out, by_tick, tick)

@@ -20,7 +20,8 @@ from tocsin_tasks.workflows.side_thread import SideThread
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
-BLOCKED_CPU_SECONDS, BLOCKED_SECONDS = 5.0, 30.0
+BLOCKED_CPU_SECONDS = 5.0
+BLOCKED_SECONDS = 30.0
 CODEC_THREADS = 8
 REPLAY_SLICE_SECONDS = 0.05  # a long replay lets other workflows run after this time
 

@@ -167,12 +167,18 @@ def _release_view(name: str, registered: Releases, needs: list[Need], team: str 
     visible = [need for need in needs if team is None or need.team in (None, team)]
     descriptions = [*sorted(map(str, visible)), *(["work of other teams"] if visible != needs else [])]
     return serialize(
-        ReleaseOut, name=name, current=is_current, upcoming=is_upcoming,
-        pools=sorted(release.pools) if release else [], teams=sorted(release.teams.names) if release else [],
-        workers=release.workers if release else 0, activated_at=release and release.activated_at,
+        ReleaseOut,
+        name=name,
+        current=is_current,
+        upcoming=is_upcoming,
+        pools=sorted(release.pools) if release else [],
+        teams=sorted(release.teams.names) if release else [],
+        workers=release.workers if release else 0,
+        activated_at=release and release.activated_at,
         workflows=sum(need.total for need in visible if need.kind == "workflows"),
-        can_stop=not (is_current or is_upcoming or needs), needed_for=[] if is_current else descriptions,
-    )  # fmt: skip
+        can_stop=not (is_current or is_upcoming or needs),
+        needed_for=[] if is_current else descriptions,
+    )
 
 
 async def activate(call: Call) -> ApiResponse:
@@ -255,20 +261,46 @@ def move(call: Call) -> ApiResponse:
 
 OPERATIONS = (
     Operation(
-        "listReleases", "GET", "/releases", index, "List releases with their workers and live workflows",
-        tag="workflows", response=ReleasePage,
+        "listReleases",
+        "GET",
+        "/releases",
+        index,
+        "List releases with their workers and live workflows",
+        tag="workflows",
+        response=ReleasePage,
     ),
     Operation(
-        "activateRelease", "POST", "/releases/{release_name}/activate", activate, "Make a release the current one",
-        tag="workflows", request=ReasonBody, response=ReleasePage, problems=("not_found", "release_unserved"),
-    ),
-    Operation(
-        "moveWorkflows", "POST", "/releases/{release_name}/workflows", move, "Move live workflows to a release",
-        tag="workflows", request=MoveWorkflowsBody, response=MovedWorkflowsOut,
+        "activateRelease",
+        "POST",
+        "/releases/{release_name}/activate",
+        activate,
+        "Make a release the current one",
+        tag="workflows",
+        request=ReasonBody,
+        response=ReleasePage,
         problems=("not_found", "release_unserved"),
     ),
     Operation(
-        "listLiveHistories", "GET", "/workflow-histories", histories, "List the histories of all live workflows",
-        tag="workflows", query=HistoriesQuery, response=LiveHistoryPage, problems=("bad_cursor",), headers=("Link",),
+        "moveWorkflows",
+        "POST",
+        "/releases/{release_name}/workflows",
+        move,
+        "Move live workflows to a release",
+        tag="workflows",
+        request=MoveWorkflowsBody,
+        response=MovedWorkflowsOut,
+        problems=("not_found", "release_unserved"),
     ),
-)  # fmt: skip
+    Operation(
+        "listLiveHistories",
+        "GET",
+        "/workflow-histories",
+        histories,
+        "List the histories of all live workflows",
+        tag="workflows",
+        query=HistoriesQuery,
+        response=LiveHistoryPage,
+        problems=("bad_cursor",),
+        headers=("Link",),
+    ),
+)

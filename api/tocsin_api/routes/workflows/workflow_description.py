@@ -119,7 +119,9 @@ def read(call: Call) -> ApiResponse:
 
 def _view(conn: Connection, key: RunKey, served: ServedQueues, is_brief: bool) -> Json:
     workflow = description.describe(conn, key, served, is_brief=is_brief)
-    call, wait, state = workflow.call, workflow.wait, workflow.wait_state
+    call = workflow.call
+    wait = workflow.wait
+    state = workflow.wait_state
     relatives = {
         "parent_run_id": workflow.parent,
         "previous_run_id": workflow.predecessor,
@@ -135,20 +137,35 @@ def _view(conn: Connection, key: RunKey, served: ServedQueues, is_brief: bool) -
         for stack in state.get("stacks", ())
     ]
     return serialize(
-        DescriptionOut, workflow, run_id=str(key), workflow=call.get("name", ""), args=call.get("args", []),
-        kwargs=call.get("kwargs", {}), awaited=workflow.is_awaited,
-        context=call.get("context", {}), pending=pending, pending_count=wait.pending_count if wait else 0,
-        stacks=stacks, origin=origin and serialize(OriginOut, origin), terminated=workflow.is_terminated,
-        messages=[serialize(MessageOut, message) for message in workflow.messages], **wait_fields(wait),
+        DescriptionOut,
+        workflow,
+        run_id=str(key),
+        workflow=call.get("name", ""),
+        args=call.get("args", []),
+        kwargs=call.get("kwargs", {}),
+        awaited=workflow.is_awaited,
+        context=call.get("context", {}),
+        pending=pending,
+        pending_count=wait.pending_count if wait else 0,
+        stacks=stacks,
+        origin=origin and serialize(OriginOut, origin),
+        terminated=workflow.is_terminated,
+        messages=[serialize(MessageOut, message) for message in workflow.messages],
+        **wait_fields(wait),
         **{name: relative and str(relative) for name, relative in relatives.items()},
         **{name: state.get(name, []) for name in ("signals", "queries", "updates")},
-    )  # fmt: skip
+    )
 
 
 OPERATIONS = (
     Operation(
-        "describeWorkflow", "GET", "/workflows/{workflow_id}/description", read,
-        "Get the input of a workflow, and what it waits for", tag="workflows", response=DescriptionOut,
+        "describeWorkflow",
+        "GET",
+        "/workflows/{workflow_id}/description",
+        read,
+        "Get the input of a workflow, and what it waits for",
+        tag="workflows",
+        response=DescriptionOut,
         problems=("not_found", "gone"),
     ),
-)  # fmt: skip
+)

@@ -143,9 +143,13 @@ def index(call: Call) -> ApiResponse:
     pager = Pager(call, "workflows")
     before = pager.position(datetime, UUID, datetime)
     workflow_filter = replace(
-        _filter(call, query), statuses=tuple(query.status or (sorted(LIVE) if query.paused else ())),
-        parent=query.parent, is_paused=query.paused, is_stuck=bool(query.stuck or query.cause), cause=query.cause,
-    )  # fmt: skip
+        _filter(call, query),
+        statuses=tuple(query.status or (sorted(LIVE) if query.paused else ())),
+        parent=query.parent,
+        is_paused=query.paused,
+        is_stuck=bool(query.stuck or query.cause),
+        cause=query.cause,
+    )
     matches = listing.page(call.settings.shards, workflow_filter, before, pager.size)
     return pager.respond(WorkflowPage, matches, _view, lambda workflow: workflow.position)
 
@@ -170,20 +174,30 @@ def causes(call: Call) -> ApiResponse:
             groups[cause].append(workflow)
     items = [
         serialize(
-            StuckGroupOut, cause=cause, title=cause_title(cause), count=len(members),
+            StuckGroupOut,
+            cause=cause,
+            title=cause_title(cause),
+            count=len(members),
             newest=[_view(workflow) for workflow in members[:MAX_NAMED_WORKFLOWS]],
         )
         for cause, members in sorted(groups.items(), key=lambda group: (-len(group[1]), group[0]))
-    ]  # fmt: skip
-    count, is_complete = sum(map(len, groups.values())), len(matches) <= MAX_GROUPED_WORKFLOWS
+    ]
+    count = sum(map(len, groups.values()))
+    is_complete = len(matches) <= MAX_GROUPED_WORKFLOWS
     return as_json(serialize(StuckGroupPage, items=items, count=count, complete=is_complete))
 
 
 def _filter(call: Call, query: CountQuery) -> listing.WorkflowFilter:
     return listing.WorkflowFilter(
-        namespace=call.namespace, workflow=query.workflow, labels=labels_of(query.label), search=query.search,
-        release=query.release, has_children=query.children, start=query.from_, end=query.to,
-    )  # fmt: skip
+        namespace=call.namespace,
+        workflow=query.workflow,
+        labels=labels_of(query.label),
+        search=query.search,
+        release=query.release,
+        has_children=query.children,
+        start=query.from_,
+        end=query.to,
+    )
 
 
 def wait_fields(wait: Wait | None) -> dict[str, Any]:
@@ -195,22 +209,46 @@ def wait_fields(wait: Wait | None) -> dict[str, Any]:
 def _view(workflow: listing.ListedWorkflow) -> Json:
     row = workflow.row
     return serialize(
-        WorkflowOut, row, workflow_id=workflow.workflow_id, parent_id=workflow.parent_id,
-        run_id=str(workflow.key), **wait_fields(workflow.wait),
-    )  # fmt: skip
+        WorkflowOut,
+        row,
+        workflow_id=workflow.workflow_id,
+        parent_id=workflow.parent_id,
+        run_id=str(workflow.key),
+        **wait_fields(workflow.wait),
+    )
 
 
 OPERATIONS = (
     Operation(
-        "listWorkflows", "GET", "/workflows", index, "List workflows, newest first", tag="workflows",
-        query=WorkflowQuery, response=WorkflowPage, problems=("bad_cursor", "not_found"), headers=("Link",),
+        "listWorkflows",
+        "GET",
+        "/workflows",
+        index,
+        "List workflows, newest first",
+        tag="workflows",
+        query=WorkflowQuery,
+        response=WorkflowPage,
+        problems=("bad_cursor", "not_found"),
+        headers=("Link",),
     ),
     Operation(
-        "countWorkflows", "GET", "/workflow-counts", counts, "Count running, stuck, failed and cancelled workflows",
-        tag="workflows", query=CountQuery, response=WorkflowCounts,
+        "countWorkflows",
+        "GET",
+        "/workflow-counts",
+        counts,
+        "Count running, stuck, failed and cancelled workflows",
+        tag="workflows",
+        query=CountQuery,
+        response=WorkflowCounts,
     ),
     Operation(
-        "groupStuckWorkflows", "GET", "/workflow-causes", causes, "Group stuck workflows by cause", tag="workflows",
-        query=CountQuery, response=StuckGroupPage,
+        "groupStuckWorkflows",
+        "GET",
+        "/workflow-causes",
+        causes,
+        "Group stuck workflows by cause",
+        tag="workflows",
+        query=CountQuery,
+        response=StuckGroupPage,
     ),
-)  # fmt: skip
+)

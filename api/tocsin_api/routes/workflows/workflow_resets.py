@@ -126,16 +126,28 @@ def _grouped(calls: list[PlannedCall]) -> list[Json]:
 
 OPERATIONS = (
     Operation(
-        "previewRepair", "GET", "/workflows/{workflow_id}/reset", preview,
-        "List the calls that a reset without an event would repeat", tag="workflows", query=RepairQuery,
+        "previewRepair",
+        "GET",
+        "/workflows/{workflow_id}/reset",
+        preview,
+        "List the calls that a reset without an event would repeat",
+        tag="workflows",
+        query=RepairQuery,
         response=RepairOut,
         problems=("not_found", "gone"),
     ),
     Operation(
-        "resetWorkflow", "POST", "/workflows/{workflow_id}/reset", reset,
-        "Continue a workflow in a new run, after its failure or from an event of its history", tag="workflows",
-        status=202, request=ResetBody, response=ResetOut,
+        "resetWorkflow",
+        "POST",
+        "/workflows/{workflow_id}/reset",
+        reset,
+        "Continue a workflow in a new run, after its failure or from an event of its history",
+        tag="workflows",
+        status=202,
+        request=ResetBody,
+        response=ResetOut,
         problems=("not_found", "gone", "no_reset_point", "workflow_id_taken", *KEY_PROBLEMS),
-        headers=("Location",), idempotent=True,
+        headers=("Location",),
+        idempotent=True,
     ),
-)  # fmt: skip
+)

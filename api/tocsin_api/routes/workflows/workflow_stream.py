@@ -88,7 +88,9 @@ def read(call: Call) -> ApiResponse:
 async def follow(call: Call) -> ApiResponse:
     """GET /workflows/{workflowId}/stream: returns the events since `call.position`, the ID of an event."""
     query = call.query_as(PositionQuery)
-    run_id, position, has_ended = "", query.position or str(query.after), False
+    run_id = ""
+    position = query.position or str(query.after)
+    has_ended = False
     if event_id := call.position or call.headers.get("last-event-id"):
         if (match := _EVENT_ID.fullmatch(event_id)) is None:
             raise ApiError(
@@ -143,12 +145,25 @@ def _is_last(page: streams.Page) -> bool:
 
 OPERATIONS = (
     Operation(
-        "getWorkflowItems", "GET", "/workflows/{workflow_id}/items", read, "Get the items of a workflow's stream",
-        tag="workflows", query=ItemQuery, response=StreamPage, problems=("not_found", "gone", "bad_cursor"),
+        "getWorkflowItems",
+        "GET",
+        "/workflows/{workflow_id}/items",
+        read,
+        "Get the items of a workflow's stream",
+        tag="workflows",
+        query=ItemQuery,
+        response=StreamPage,
+        problems=("not_found", "gone", "bad_cursor"),
     ),
     Operation(
-        "followWorkflow", "GET", "/workflows/{workflow_id}/stream", follow,
-        "Stream the items of a workflow until its end, as server-sent events or NDJSON", tag="workflows",
-        query=PositionQuery, problems=("not_found", "gone", "bad_cursor"), streams=True,
+        "followWorkflow",
+        "GET",
+        "/workflows/{workflow_id}/stream",
+        follow,
+        "Stream the items of a workflow until its end, as server-sent events or NDJSON",
+        tag="workflows",
+        query=PositionQuery,
+        problems=("not_found", "gone", "bad_cursor"),
+        streams=True,
     ),
-)  # fmt: skip
+)

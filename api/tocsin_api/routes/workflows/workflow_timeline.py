@@ -132,8 +132,14 @@ def _view(key: RunKey, row: Any) -> Json:
 
 OPERATIONS = (
     Operation(
-        "getWorkflowTimeline", "GET", "/workflows/{workflow_id}/timeline", read,
-        "Get the activities of a workflow over time", tag="workflows", query=TimelineQuery, response=TimelineOut,
+        "getWorkflowTimeline",
+        "GET",
+        "/workflows/{workflow_id}/timeline",
+        read,
+        "Get the activities of a workflow over time",
+        tag="workflows",
+        query=TimelineQuery,
+        response=TimelineOut,
         problems=("not_found", "gone"),
     ),
-)  # fmt: skip
+)

@@ -47,7 +47,9 @@ RESULT_HEADER = "tocsin-result"  # asks the team's worker to report the task's r
 # JSON with the further options of a signature. The sender removes it; earlier releases would refuse another field.
 OPTIONS_HEADER = "tocsin-options"
 # Tasks that `track` adds to the team's app; the first one serves the canvases of 0.4.0.
-ERRBACK_TASK, FAILURE_TASK, CHORD_TASK = "tocsin.errbacks", "tocsin.failure", "tocsin.chord"
+ERRBACK_TASK = "tocsin.errbacks"
+FAILURE_TASK = "tocsin.failure"
+CHORD_TASK = "tocsin.chord"
 APPLY_TASK = (
     "tocsin.apply"  # step in which a worker with the app builds the first messages of a stored signature
 )

@@ -18,7 +18,8 @@ def check_variables(env: dict[str, str], kind: str) -> dict[str, str]:
     code: Any  # pydantic wants a literal
     for name, value in env.items():
         if not VARIABLE.fullmatch(name):
-            code, fix = f"{kind}_env", "use letters, digits and `_`"
+            code = f"{kind}_env"
+            fix = "use letters, digits and `_`"
             raise PydanticCustomError(
                 code, "{name} is not a valid variable name", {"name": name[:80], "fix": fix}
             )

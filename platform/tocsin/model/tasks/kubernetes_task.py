@@ -77,7 +77,8 @@ class KubernetesTask(TaskModel):
 
 def _is_pod_template(template: dict[str, Any]) -> bool:
     """Return whether the parts that tocsin reads or extends have the right types. The cluster checks the others."""
-    spec, metadata = template.get("spec"), template.get("metadata") or {}
+    spec = template.get("spec")
+    metadata = template.get("metadata") or {}
     if not isinstance(spec, dict) or not isinstance(metadata, dict) or not spec.get("containers"):
         return False
     return isinstance(metadata.get("labels") or {}, dict) and all(

@@ -58,7 +58,9 @@ class Quiet(Document):
             offset = zone_named(self.time_zone).offset(to_micros(now) // 1_000_000)
         except ScheduleError:  # a zone that only a newer release knows
             offset = 0
-        local, start, end = f"{now + timedelta(seconds=offset):%H:%M}", self.start, self.end
+        local = f"{now + timedelta(seconds=offset):%H:%M}"
+        start = self.start
+        end = self.end
         return start <= local < end if start <= end else local >= start or local < end
 
 
@@ -163,10 +165,8 @@ class NoticeTask(TaskModel):
         pointer = "#/task/notice/email"
         for address in self.email or ():
             if len(address) > 254 or not all(address.partition("@")[0].split(".")):
-                detail, fix = (
-                    f"{address[:80]!r} is not a valid e-mail address",
-                    "write it like team@example.com",
-                )
+                detail = f"{address[:80]!r} is not a valid e-mail address"
+                fix = "write it like team@example.com"
                 return [Problem(pointer=pointer, code="mail_address", detail=detail, fix=fix)]
         if refused := set(self.domains) - submission.settings.allowed_mail_domains:
             detail = f"mail to {', '.join(sorted(refused))} is not allowed"

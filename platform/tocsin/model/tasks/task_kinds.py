@@ -10,7 +10,10 @@ import shlex
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-WORKFLOW, ACTIVITY, COMMAND, FUNCTION = "workflow", "activity", "command", "function"
+WORKFLOW = "workflow"
+ACTIVITY = "activity"
+COMMAND = "command"
+FUNCTION = "function"
 KUBERNETES = "kubernetes"
 # Time for which an attempt waits for its pod to be deleted, or after its timeout for the API server.
 OVERTIME_SECONDS = 600
@@ -88,44 +91,91 @@ TASK_KINDS = {
     kind.name: kind
     for kind in (
         TaskKind(
-            "http", has_http_status=True, body_field="json",
-            describe=_describe_call, target_fields=("url",), target_pattern="^[a-z]+://([^/?#]+)",
+            "http",
+            has_http_status=True,
+            body_field="json",
+            describe=_describe_call,
+            target_fields=("url",),
+            target_pattern="^[a-z]+://([^/?#]+)",
         ),
         TaskKind(
-            "docker", enabled_by="docker_url", variable="TOCSIN_DOCKER_URL", slots="docker_slots", scales_pods=False,
-            time_fields=("command", "args", "env"), is_process=True, has_image=True, prints_output=True,
-            stop_grace=10, is_adopted=True, describe=_describe_container, target_fields=("image",),
+            "docker",
+            enabled_by="docker_url",
+            variable="TOCSIN_DOCKER_URL",
+            slots="docker_slots",
+            scales_pods=False,
+            time_fields=("command", "args", "env"),
+            is_process=True,
+            has_image=True,
+            prints_output=True,
+            stop_grace=10,
+            is_adopted=True,
+            describe=_describe_container,
+            target_fields=("image",),
         ),
         TaskKind(
-            "celery", time_fields=("args", "kwargs", "headers"), reads_job=True, has_arguments=True,
+            "celery",
+            time_fields=("args", "kwargs", "headers"),
+            reads_job=True,
+            has_arguments=True,
             shared_target="the Celery broker",
         ),
         TaskKind(
-            WORKFLOW, enabled_by="workflow_modules", variable="TOCSIN_WORKFLOWS", slots="workflow_slots",
-            time_fields=("args", "kwargs", "context"), survives_worker=True, has_arguments=True,
+            WORKFLOW,
+            enabled_by="workflow_modules",
+            variable="TOCSIN_WORKFLOWS",
+            slots="workflow_slots",
+            time_fields=("args", "kwargs", "context"),
+            survives_worker=True,
+            has_arguments=True,
         ),
         TaskKind(
-            ACTIVITY, enabled_by="workflow_modules", variable="TOCSIN_WORKFLOWS", slots="workflow_slots",
+            ACTIVITY,
+            enabled_by="workflow_modules",
+            variable="TOCSIN_WORKFLOWS",
+            slots="workflow_slots",
             in_jobs=False,
         ),
         TaskKind("notice", has_http_status=True, describe=_describe_channel, is_urgent=True),
         TaskKind(
-            COMMAND, enabled_by="commands", slots="command_slots", scales_pods=False,
+            COMMAND,
+            enabled_by="commands",
+            slots="command_slots",
+            scales_pods=False,
             time_fields=("run", "env", "stdin"),  # not `script`, because a shell parses it
-            is_process=True, prints_output=True, stop_grace=10, describe=_describe_command, target_fields=(),
+            is_process=True,
+            prints_output=True,
+            stop_grace=10,
+            describe=_describe_command,
+            target_fields=(),
         ),
         TaskKind(
-            FUNCTION, enabled_by="function_modules", variable="TOCSIN_FUNCTIONS", slots="function_slots",
-            time_fields=("args", "kwargs"), is_process=True, stop_grace=10, has_arguments=True,
+            FUNCTION,
+            enabled_by="function_modules",
+            variable="TOCSIN_FUNCTIONS",
+            slots="function_slots",
+            time_fields=("args", "kwargs"),
+            is_process=True,
+            stop_grace=10,
+            has_arguments=True,
         ),
         TaskKind(
-            KUBERNETES, enabled_by="kubernetes_url", variable="TOCSIN_KUBERNETES_URL", slots="kubernetes_slots",
-            time_fields=("template",), is_process=True, has_image=True, prints_output=True,
-            stop_grace=OVERTIME_SECONDS + 60, is_adopted=True, survives_worker=True,
-            describe=_describe_pod, target_fields=("cronJob", "template.spec.containers.0.image"),
+            KUBERNETES,
+            enabled_by="kubernetes_url",
+            variable="TOCSIN_KUBERNETES_URL",
+            slots="kubernetes_slots",
+            time_fields=("template",),
+            is_process=True,
+            has_image=True,
+            prints_output=True,
+            stop_grace=OVERTIME_SECONDS + 60,
+            is_adopted=True,
+            survives_worker=True,
+            describe=_describe_pod,
+            target_fields=("cronJob", "template.spec.containers.0.image"),
         ),
     )
-}  # fmt: skip
+}
 JOB_KINDS = tuple(name for name, kind in TASK_KINDS.items() if kind.in_jobs)
 OWN_QUEUES = tuple(name for name, kind in TASK_KINDS.items() if kind.enabled_by)
 

@@ -13,7 +13,9 @@ from tocsin.model.tasks.task_advice import no_effect, unreplaced_secrets
 from tocsin.model.tasks.task_model import Example, Fields, TaskModel
 from tocsin.model.workflow_limits import Limit, unused_values
 
-MAX_CONTEXT_ENTRIES, MAX_CONTEXT_NAME, MAX_CONTEXT_VALUE = 32, 63, 1024
+MAX_CONTEXT_ENTRIES = 32
+MAX_CONTEXT_NAME = 63
+MAX_CONTEXT_VALUE = 1024
 CONTEXT = (
     "Texts that the workflow, its activities and its children can read, such as a tenant or `traceparent`. "
     f"Names have at most {MAX_CONTEXT_NAME} characters and values {MAX_CONTEXT_VALUE}; they are not encrypted."

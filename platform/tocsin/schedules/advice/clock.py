@@ -23,7 +23,8 @@ _AHEAD = timedelta(days=731)
 _SECOND = timedelta(seconds=1)
 _DAY = timedelta(days=1)
 _YEAR = timedelta(days=366)
-_HOUR, _MINUTE = timedelta(hours=1), timedelta(minutes=1)
+_HOUR = timedelta(hours=1)
+_MINUTE = timedelta(minutes=1)
 _Affected = tuple[datetime, datetime]  # local time of a run, and the local time right after the clock change
 
 
@@ -72,7 +73,8 @@ def _affected(schedule: CronSchedule, now: datetime) -> tuple[list[_Affected], l
     repeated: list[_Affected] = []
     table = schedule.plan.table
     for before, after in _changes(schedule.plan.zone, now):
-        old, new = after.start + before.offset, after.start + after.offset
+        old = after.start + before.offset
+        new = after.start + after.offset
         readings = list(_readings(table, min(old, new), max(old, new)))
         if not readings or (table.wildcard and len(readings) < len(table.minutes) * len(table.seconds)):
             continue
@@ -120,7 +122,8 @@ def local_hours(schedule: EverySchedule, now: datetime) -> Iterator[ScheduleWarn
     if schedule.interval % timedelta(days=1) or schedule.time_zone == "UTC":
         return
     zone = zone_named(schedule.time_zone)
-    changes, following = _changes(zone, now), next_after(schedule, now)
+    changes = _changes(zone, now)
+    following = next_after(schedule, now)
     if not changes or following is None:
         return
     local = following + timedelta(seconds=zone.offset((following - EPOCH) // _SECOND))

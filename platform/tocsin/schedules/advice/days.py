@@ -25,7 +25,8 @@ def either_day(schedule: CronSchedule) -> Iterator[ScheduleWarning]:
     day, month, weekday = table.fields[3:]
     if not table.either_day:
         return
-    all_days, all_weekdays = len(day.values()) == 31, len(weekday.values()) == 7
+    all_days = len(day.values()) == 31
+    all_weekdays = len(weekday.values()) == 7
     if all_days or all_weekdays:
         if not all_weekdays:
             yield _no_effect(weekday, day, with_fields(table, day="*"))

@@ -93,17 +93,21 @@ def every_minute(schedule: CronSchedule) -> Iterator[ScheduleWarning]:
     second, minute, hour, day, _, weekday = table.fields
     if minute.text != "*":
         return
-    hours, seconds = len(hour.values()), second.values()
+    hours = len(hour.values())
+    seconds = second.values()
     first_second = second.text if len(seconds) == 1 else str(seconds[0])
     if hours < 24 and _single(hour.text):
-        times, once = 60, with_fields(table, second=first_second, minute="0")
+        times = 60
+        once = with_fields(table, second=first_second, minute="0")
         period = (
             f"of {'the hour' if hours == 1 else 'each hour'} {', '.join(f'{h:02}' for h in hour.values())}"
         )
         frequency = "once" if hours == 1 else "once in each"
     elif hour.text == "*" and ((_single(day.text) and day.mask) or (_single(weekday.text) and weekday.mask)):
-        times, once = 1440, with_fields(table, second=first_second, minute="0", hour="0")
-        period, frequency = "of the day", "once a day"
+        times = 1440
+        once = with_fields(table, second=first_second, minute="0", hour="0")
+        period = "of the day"
+        frequency = "once a day"
     else:
         return
     yield ScheduleWarning(

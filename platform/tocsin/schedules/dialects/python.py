@@ -35,7 +35,8 @@ def crontab(text: str) -> Meaning | None:
     fields = {name: _field(node) for name, node in (arguments or {}).items()}
     if arguments is None or None in fields.values():
         return None
-    day, weekday = fields.get("day_of_month") or "*", fields.get("day_of_week") or "*"
+    day = fields.get("day_of_month") or "*"
+    weekday = fields.get("day_of_week") or "*"
     field_texts = [
         fields.get("minute") or "*",
         fields.get("hour") or "*",
@@ -119,7 +120,8 @@ def _number(expression: str | ast.expr) -> float | None:
             number = _number(operand)
             return None if number is None else -number
         case ast.BinOp(left=left, op=operator, right=right) if type(operator) in _OPERATORS:
-            a, b = _number(left), _number(right)
+            a = _number(left)
+            b = _number(right)
             try:
                 result = None if a is None or b is None else _OPERATORS[type(operator)](a, b)
             except ZeroDivisionError:

@@ -22,7 +22,8 @@ def rate(text: str) -> Meaning | None:
     match = _RATE.fullmatch(text)
     if match is None:
         return None
-    amount, unit = int(match[1]), match[2]
+    amount = int(match[1])
+    unit = match[2]
     return spelling.every(f"{24 * amount}h" if unit == "day" else f"{amount}{unit[0]}")
 
 

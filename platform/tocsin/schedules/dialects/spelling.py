@@ -29,7 +29,8 @@ def cron(
     except Correctable as error:
         if error.field == "timeZone":
             return None
-        expression, note = error.instead, error.note
+        expression = error.instead
+        note = error.note
     except ScheduleError:
         return None
     if not more:

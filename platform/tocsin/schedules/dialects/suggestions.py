@@ -223,16 +223,20 @@ def _refuse(code: str, detail: str, meaning: Meaning | None, fix: str) -> None:
 def _refuse_alias(text: str) -> None:
     """Raise ScheduleError for an unknown alias."""
     lower = text.lower()
-    instead, note, fix = "", "", f"write five fields, or one of {', '.join(ALIASES)}"
+    instead = ""
+    note = ""
+    fix = f"write five fields, or one of {', '.join(ALIASES)}"
     if lower.startswith("@every"):
         corrected = meant_duration(lower.removeprefix("@every").strip())
-        instead, fix = f"every: {corrected}" if corrected else "", _AS_EVERY
+        instead = f"every: {corrected}" if corrected else ""
+        fix = _AS_EVERY
     elif lower in _NO_ALIASES:
         fix = _NO_ALIASES[lower]
     elif lower in _ALIASES:
         instead, note = _ALIASES[lower]
     elif lower in ALIASES:
-        instead, note = lower, " in lower case"
+        instead = lower
+        note = " in lower case"
     elif similar := difflib.get_close_matches(lower, ALIASES, n=1, cutoff=0.8):
         instead = similar[0]
     detail = f"`{text[:30]}` is not a known alias"

@@ -12,9 +12,16 @@ from tocsin.schedules.dialects.spelling import Meaning
 from tocsin.schedules.foreign_items import without_large_step
 
 WORDS = {
-    "minutely": "* * * * *", "hourly": "@hourly", "daily": "@daily", "weekly": "0 0 * * 1", "monthly": "@monthly",
-    "quarterly": "0 0 1 1,4,7,10 *", "semiannually": "0 0 1 1,7 *", "yearly": "@yearly", "annually": "@yearly",
-}  # fmt: skip
+    "minutely": "* * * * *",
+    "hourly": "@hourly",
+    "daily": "@daily",
+    "weekly": "0 0 * * 1",
+    "monthly": "@monthly",
+    "quarterly": "0 0 1 1,4,7,10 *",
+    "semiannually": "0 0 1 1,7 *",
+    "yearly": "@yearly",
+    "annually": "@yearly",
+}
 _DAY = r"(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*"
 _VALUE = r"[0-9*/,.]+"
 _FROM_LAST = re.compile(r"([0-9]{1,2})(?:\.\.([0-9]{1,2}))?(?:/(0?[1-9][0-9]?))?")
@@ -78,7 +85,8 @@ def _from_last(text: str) -> str | None:
     for item in text.split(","):
         if (match := _FROM_LAST.fullmatch(item)) is None:
             return None
-        first, step = int(match[1]), int(match[3] or 1)
+        first = int(match[1])
+        step = int(match[3] or 1)
         if match[3] and not match[2]:
             numbers += reversed(range(first, 0, -step))  # the step counts towards the end of the month
         else:

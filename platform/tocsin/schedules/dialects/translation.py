@@ -38,9 +38,14 @@ _WEEK = re.compile(r"([1-7]|[a-z]{3})(#[1-5]|l)")
 _YEARS = re.compile(r"((?:19|20)[0-9]{2})(?:-((?:19|20)[0-9]{2}))?")
 _CALL = re.compile(r"(cron|rate|at)\((.*)\)")
 _SPREAD = {
-    "@hourly": "H * * * *", "@daily": "H H * * *", "@midnight": "H H(0-2) * * *", "@weekly": "H H * * H",
-    "@monthly": "H H H * *", "@yearly": "H H H H *", "@annually": "H H H H *",
-}  # fmt: skip
+    "@hourly": "H * * * *",
+    "@daily": "H H * * *",
+    "@midnight": "H H(0-2) * * *",
+    "@weekly": "H H * * H",
+    "@monthly": "H H H * *",
+    "@yearly": "H H H H *",
+    "@annually": "H H H H *",
+}
 
 
 def translate(dialect: Dialect, texts: Sequence[str], *, zone: str, job: str) -> dict[str, object]:
@@ -220,7 +225,8 @@ def _bounds(dialect: Dialect, years: str, zone: str) -> dict[str, object]:
             f"its years `{years[:20]}` have no equivalent",
             "write `start` and `end` without `dialect`",
         )
-    first, last = int(match[1]), int(match[2] or match[1])
+    first = int(match[1])
+    last = int(match[2] or match[1])
     begin, end = (first_moment(zone, date(year, 1, 1)) for year in (first, last + 1))
     return {"start": instant_text(begin), "end": instant_text(end - timedelta(seconds=1))}
 

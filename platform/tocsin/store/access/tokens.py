@@ -60,11 +60,19 @@ def create(
     all_teams: bool = False,
 ) -> tuple[Token, TokenText]:
     """Create a token; return it with its text, which is not stored."""
-    text, now = new_token(), database_now(conn)
+    text = new_token()
+    now = database_now(conn)
     row = insert(tokens).values(
-        token_id=text.token_id, namespace=namespace, name=name, role=str(role), hash=text.hash, created_by=by,
-        created_at=now, expires_at=None if lasts is None else now + lasts, all_teams=all_teams,
-    )  # fmt: skip
+        token_id=text.token_id,
+        namespace=namespace,
+        name=name,
+        role=str(role),
+        hash=text.hash,
+        created_by=by,
+        created_at=now,
+        expires_at=None if lasts is None else now + lasts,
+        all_teams=all_teams,
+    )
     return _token(conn.execute(row.returning(*_PUBLIC)).one()), text
 
 

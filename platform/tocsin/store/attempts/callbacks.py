@@ -52,15 +52,24 @@ def complete(conn: ApiConnection, key: RunKey, token: UUID, report: Report) -> b
 
     Lock order: jobs (only with an overlap policy), runs; the trigger of a retry is new. Index: runs_pkey.
     """
-    attempt = select(
-        runs.c.attempt, runs.c.task_kind, runs.c.past_attempts, runs.c.lease_token, runs.c.sent_token,
-        runs.c.limited.label("has_overlap_policy"),
-        runs.c.http_status, jobs.c.namespace,
-        func.extract("epoch", func.clock_timestamp() - runs.c.started_at).label("elapsed"),
-        func.coalesce(runs.c.own["retryPolicy"], jobs.c.definition["retryPolicy"]).label("policy"),
-    ).join_from(
-        runs, jobs, and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
-    ).where(run_condition(key))  # fmt: skip
+    attempt = (
+        select(
+            runs.c.attempt,
+            runs.c.task_kind,
+            runs.c.past_attempts,
+            runs.c.lease_token,
+            runs.c.sent_token,
+            runs.c.limited.label("has_overlap_policy"),
+            runs.c.http_status,
+            jobs.c.namespace,
+            func.extract("epoch", func.clock_timestamp() - runs.c.started_at).label("elapsed"),
+            func.coalesce(runs.c.own["retryPolicy"], jobs.c.definition["retryPolicy"]).label("policy"),
+        )
+        .join_from(
+            runs, jobs, and_(jobs.c.partition_id == runs.c.partition_id, jobs.c.job_id == runs.c.job_id)
+        )
+        .where(run_condition(key))
+    )
     row = conn.execute(attempt).first()
     if row is not None and row.sent_token is not None and set_state(conn, key, token, has_begun=True):
         row = conn.execute(attempt).first()
@@ -164,11 +173,13 @@ def report(conn: ApiConnection, key: RunKey, token: UUID, progress: Progress) ->
 
 def result_of(lease: Lease, row: Any, report: Report) -> Result:
     """Return the result of an attempt under the retry policy in the row of its run."""
-    ending, delay = Ending.SUCCEEDED, timedelta(0)
+    ending = Ending.SUCCEEDED
+    delay = timedelta(0)
     if not report.succeeded:
         policy = read_policy(row.policy)
         failure = Failure(reason=Reason.REPORTED, http_status=row.http_status)
-        draw, elapsed = random.random(), float(row.elapsed or 0)
+        draw = random.random()
+        elapsed = float(row.elapsed or 0)
         retry = (
             decide_retry(policy, lease.attempt - (row.past_attempts or 0), failure, draw, elapsed)
             if report.retry

@@ -31,7 +31,12 @@ async def with_last_failure(conn: Connection, claimed: Claimed) -> Claimed:
     reason, error, http_status, traceback = row
     lease = replace(claimed.lease, attempt=claimed.lease.attempt - 1)
     result = Result(
-        lease=lease, blocks_others=claimed.blocks_others, ending=Ending.FAILED, reason=Reason(reason), error=error,
-        http_status=http_status, traceback=traceback,
-    )  # fmt: skip
+        lease=lease,
+        blocks_others=claimed.blocks_others,
+        ending=Ending.FAILED,
+        reason=Reason(reason),
+        error=error,
+        http_status=http_status,
+        traceback=traceback,
+    )
     return replace(claimed, lease=lease, last_failure=result)

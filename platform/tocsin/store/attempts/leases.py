@@ -88,7 +88,8 @@ async def claim(
     if not of_workflows and (keys := [requested[row.n - 1].key for row in rows if row.is_of_workflow]):
         facts = await workflow_facts.read(conn, keys)
     claimed_runs: dict[RunKey, Claimed] = {}
-    late, with_times = [], []
+    late = []
+    with_times = []
     for row in rows:
         held = requested[row.n - 1]
         claimed_task = task_of(row, held.attempt)

@@ -89,7 +89,8 @@ async def mark_missed(conn: Connection, keys: Sequence[RunKey], available: float
 
     async with session_settings(conn):
         rows = await execute(_POLICIES, keys)
-        queued, policies = [keys[n - 1] for n, _ in rows], [stored_policy(text) for _, text in rows]
+        queued = [keys[n - 1] for n, _ in rows]
+        policies = [stored_policy(text) for _, text in rows]
         outages = await execute(_OUTAGES, queued, back=[float(policy.window_sec) for policy in policies])
         missed = [
             queued[n - 1]

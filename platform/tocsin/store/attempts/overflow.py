@@ -183,7 +183,8 @@ async def take(conn: Connection, counts: Mapping[Line, int], since: Mapping[Line
 
 async def delete(conn: Connection, taken: Sequence[Taken]) -> None:
     """Delete taken messages."""
-    rows, times = text_array(message.row for message in taken), array([message.until for message in taken])
+    rows = text_array(message.row for message in taken)
+    times = array([message.until for message in taken])
     async with session_settings(conn):
         await conn.execute(DELETE, (rows, times))
 

@@ -115,7 +115,8 @@ def _recover(conn: Connection, days: Days, arguments: dict[str, Any]) -> list[An
 
 def _verdict(run: Any, now: datetime) -> dict[str, Any]:
     """Return the values for `attempts.REAP`."""
-    policy, elapsed = read_policy(run.retry_policy), (now - (run.started_at or now)).total_seconds()
+    policy = read_policy(run.retry_policy)
+    elapsed = (now - (run.started_at or now)).total_seconds()
     is_tracked = bool(run.reports_start) or run.delivery is not None
     is_sent = is_tracked and run.suspension == Suspension.CALLBACK
     # The next worker finds out whether the task is lost.
@@ -134,10 +135,8 @@ def _verdict(run: Any, now: datetime) -> dict[str, Any]:
         deaths=(run.deaths or 0) + has_started if run.task_kind == WORKFLOW else None,
     )
     recovery = decide_recovery(policy, lease)
-    reason, error = (
-        lease.reason,
-        "the reports of the task are missing" if is_unreported else _error(run, lease.reason),
-    )
+    reason = lease.reason
+    error = "the reports of the task are missing" if is_unreported else _error(run, lease.reason)
     if recovery is Recovery.CANCEL:
         reason, error = (
             (Reason.REPLACED, REPLACED_ERROR) if run.reason == Reason.REPLACED else (Reason.CANCELLED, error)

@@ -267,7 +267,8 @@ def _stored_tasks(
     results: Sequence[Result], statuses: Mapping[RunKey, RunStatus]
 ) -> tuple[list[RunKey], list[WorkflowTask]]:
     """Return the keys of the workflows whose leases were held, and the stored part of their workflow tasks."""
-    keys, workflow_tasks = [], []
+    keys = []
+    workflow_tasks = []
     for result in results:
         if (task := result.workflow_task) and (status := statuses.get(result.lease.key)):
             # An unread message has prevented the end, so the decisions after the last input are made again.

@@ -45,7 +45,8 @@ async def revise(conn: Connection, results: Sequence[Result]) -> Sequence[Result
 
 
 def _revised(result: Result, row: Any) -> Result:
-    is_first, is_activity = result.lease.attempt == 1, not result.lease.is_workflow
+    is_first = result.lease.attempt == 1
+    is_activity = not result.lease.is_workflow
     result = replace(result, has_started=not (is_first and is_activity))
     if is_first and row.is_overdue:
         reason = Reason.SCHEDULE_TO_START if is_activity else Reason.CANCELLED

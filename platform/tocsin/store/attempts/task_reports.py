@@ -90,7 +90,8 @@ async def _store_round(
     endings: list[tuple[TaskReport, str, Result]] = []
 
     async def store_states(conn: Connection) -> None:
-        keys, changes = [report.key for report in reports], list[_Change]()
+        keys = [report.key for report in reports]
+        changes = list[_Change]()
         cursor = await execute_long(conn, Days.of_keys(keys).bind(READ), key_arguments(keys), named_rows=True)
         rows = {keys[row.n - 1]: row for row in await cursor.fetchall()}
         away = await partition_locations.away_async(conn, (key.partition for key in keys if key not in rows))
@@ -124,7 +125,8 @@ async def _store_round(
 def _decide(report: TaskReport, row: Any) -> Verdict | Result | AwaitedAttempt:
     if row is None:
         return Verdict.REFUSED
-    content, has_lease = report.content, _is_token(row.lease_token, report)
+    content = report.content
+    has_lease = _is_token(row.lease_token, report)
     if has_lease and isinstance(content, callbacks.Report):
         return _result(report, row, content)
     if row.cancel_requested or not (has_lease or _is_token(row.sent_token, report)):

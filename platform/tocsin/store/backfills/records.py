@@ -81,12 +81,21 @@ def create(conn: Connection, ref: JobRef, job: Job, request: Request) -> UUID:
     backfill_id = new_job_id(ref.namespace, job.name, transactions.database_now(conn))
     conn.execute(
         insert(backfills).values(
-            partition_id=job.partition, backfill_id=backfill_id, job_id=job.job_id, spec_id=spec_id.scalar_subquery(),
-            namespace=ref.namespace, job_name=job.name, again=str(request.again), state=str(BackfillState.RUNNING),
-            from_at=request.start, to_at=request.end, cursor=request.start - _MICROSECOND, most=request.most,
+            partition_id=job.partition,
+            backfill_id=backfill_id,
+            job_id=job.job_id,
+            spec_id=spec_id.scalar_subquery(),
+            namespace=ref.namespace,
+            job_name=job.name,
+            again=str(request.again),
+            state=str(BackfillState.RUNNING),
+            from_at=request.start,
+            to_at=request.end,
+            cursor=request.start - _MICROSECOND,
+            most=request.most,
             total=request.total,
         )
-    )  # fmt: skip
+    )
     return backfill_id
 
 
@@ -94,12 +103,23 @@ def record_stand_in(conn: Connection, ref: JobRef, job: Job, key: RunKey, at: da
     """Store the row by which `related_runs.stand_ins` finds a manual run. With `most` 0 the row is never listed."""
     conn.execute(
         insert(backfills).values(
-            partition_id=job.partition, backfill_id=new_job_id(ref.namespace, job.name, key.scheduled_at),
-            job_id=job.job_id, spec_id=0, namespace=ref.namespace, job_name=job.name, again=str(Again.NONE),
-            state=str(BackfillState.ENDED), from_at=at, to_at=at, cursor=at, most=0, total=1,
-            created_at=key.scheduled_at, ended_at=key.scheduled_at,
+            partition_id=job.partition,
+            backfill_id=new_job_id(ref.namespace, job.name, key.scheduled_at),
+            job_id=job.job_id,
+            spec_id=0,
+            namespace=ref.namespace,
+            job_name=job.name,
+            again=str(Again.NONE),
+            state=str(BackfillState.ENDED),
+            from_at=at,
+            to_at=at,
+            cursor=at,
+            most=0,
+            total=1,
+            created_at=key.scheduled_at,
+            ended_at=key.scheduled_at,
         )
-    )  # fmt: skip
+    )
 
 
 def get(conn: Connection, backfill_id: UUID, namespace: str, *, lock: bool = False) -> Any:

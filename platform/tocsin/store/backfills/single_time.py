@@ -52,7 +52,8 @@ def start(
         )
     run = runs_of(driver(conn), job.job_id, [at]).get(at)
     if run is not None and not (again and run.finished_at):
-        existing, is_live = run_id(job.job_id, run.scheduled_at), run.finished_at is None
+        existing = run_id(job.job_id, run.scheduled_at)
+        is_live = run.finished_at is None
         raise ConflictError(
             f"run {existing} already has this scheduled time" + ", and has not ended" * is_live,
             code="run_not_final" if again else "run_exists",

@@ -158,7 +158,8 @@ def step(
         now = args["now"]
         _count_ended(conn, backfill)
         if job.deleted and backfill.state != BackfillState.CANCELLED:
-            backfill.state, backfill.reason = BackfillState.CANCELLED, "the job was deleted"
+            backfill.state = BackfillState.CANCELLED
+            backfill.reason = "the job was deleted"
         elif backfill.state == BackfillState.RUNNING and backfill.failures < FAILURES:
             limit = min(backfill.most, job.max_running or backfill.most)
             free = room(limit, len(backfill.live), contended=False)
@@ -171,7 +172,8 @@ def step(
                 backfill.live += [key.scheduled_at for key in started]
                 progress.started = len(started)
         if backfill.state != BackfillState.CANCELLED and not backfill.live and _is_complete(backfill):
-            backfill.state, backfill.reason = BackfillState.ENDED, None
+            backfill.state = BackfillState.ENDED
+            backfill.reason = None
         elif backfill.state == BackfillState.RUNNING and backfill.failures >= FAILURES:
             backfill.state, backfill.reason = (
                 BackfillState.PAUSED,
@@ -271,9 +273,17 @@ def _store(conn: Connection, partition: int, backfill_id: UUID, backfill: _Backf
     conn.execute(
         MOVE,
         {
-            "partition": partition, "id": backfill_id, "state": backfill.state, "reason": backfill.reason,
-            "cursor": backfill.cursor, "succeeded": backfill.succeeded, "failed": backfill.failed,
-            "cancelled": backfill.cancelled, "failures": backfill.failures, "live": backfill.live, "ended": ended,
+            "partition": partition,
+            "id": backfill_id,
+            "state": backfill.state,
+            "reason": backfill.reason,
+            "cursor": backfill.cursor,
+            "succeeded": backfill.succeeded,
+            "failed": backfill.failed,
+            "cancelled": backfill.cancelled,
+            "failures": backfill.failures,
+            "live": backfill.live,
+            "ended": ended,
             "now": now,
         },
-    )  # fmt: skip
+    )

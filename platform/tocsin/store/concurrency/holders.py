@@ -93,7 +93,8 @@ class Holders:
 
     def changed_starts(self, starts: Mapping[RunKey, Starts]) -> dict[Permit, datetime | None]:
         """Return the starts that the rates must count, where the permits have others; None: not begun."""
-        ended, changes = set(self.ended), {}
+        ended = set(self.ended)
+        changes = {}
         for permit in self._held:
             if not permit.is_rated or (of_run := starts.get(permit.key)) is None:
                 continue

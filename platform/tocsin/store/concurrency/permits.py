@@ -79,7 +79,8 @@ def grant_next(
     `waiting` is in the order of the requests. The team may have `most` concurrent runs and start
     `per_minute` runs a minute.
     """
-    home_partition, prefix = home_of(namespace), f"{namespace}/"
+    home_partition = home_of(namespace)
+    prefix = f"{namespace}/"
     conn.execute(sql.LOCK, (namespace,))
     if ended:
         ended_keys = _arguments(ended)
@@ -117,7 +118,9 @@ def _usage(
     conn: Connection, namespace: str, unused: Iterable[Permit], most: int | None, per_minute: int | None
 ) -> tuple[Counter[str], Counter[str], int | None]:
     """Return the counts that `policy.grant` takes, without these permits of unbegun runs."""
-    live, first_starts, retries = Counter[str](), Counter[str](), Counter[str]()
+    live = Counter[str]()
+    first_starts = Counter[str]()
+    retries = Counter[str]()
     for limit_key, *counts in conn.execute(sql.COUNT, (home_of(namespace), f"{namespace}/")):
         live[limit_key], first_starts[limit_key], retries[limit_key] = counts
     for permit in unused:

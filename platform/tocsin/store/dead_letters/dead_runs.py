@@ -108,14 +108,21 @@ def page(
 def _select(run_filter: Filter) -> Any:
     return (
         select(
-            dead_runs.c.job_id, dead_runs.c.scheduled_at, dead_runs.c.failed_at, runs.c.attempt, runs.c.reason,
-            runs.c.error, runs.c.task_kind, jobs.c.name, jobs.c.owner,
+            dead_runs.c.job_id,
+            dead_runs.c.scheduled_at,
+            dead_runs.c.failed_at,
+            runs.c.attempt,
+            runs.c.reason,
+            runs.c.error,
+            runs.c.task_kind,
+            jobs.c.name,
+            jobs.c.owner,
             func.coalesce(runs.c.kept_time, runs.c.stands_for).label("kept_time"),
         )
         .join(runs, _same(runs, "partition_id", "job_id", "scheduled_at"))
         .join(jobs, _same(jobs, "partition_id", "job_id"))
         .where(*_conditions(run_filter))
-    )  # fmt: skip
+    )
 
 
 def _day_groups(conn: Connection, run_filter: Filter) -> list[Days]:
@@ -218,7 +225,8 @@ def redrive(shards: ShardMap, run_filter: Filter) -> tuple[int, list[RunKey]]:
 
 def repair_workflows(shards: ShardMap, run_filter: Filter) -> int:
     """Continue the workflows from their failures, each in its own transaction; return how many could be continued."""
-    repaired, run_filter = 0, replace(run_filter, is_workflow=True)
+    repaired = 0
+    run_filter = replace(run_filter, is_workflow=True)
     position = None
     while failures := page(shards, run_filter, position, BATCH):
         position = failures[-1].failed_at, failures[-1].key

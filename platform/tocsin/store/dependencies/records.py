@@ -68,7 +68,8 @@ def read(
     needed = [last_time(schedule, period) if schedule else None for period in periods]
     since = [period.since for period in periods]
     until = [max(period.until, at or period.until) for period, at in zip(periods, needed, strict=True)]
-    low, high = min(*since, *filter(None, needed), until[0]), max(until)
+    low = min(*since, *filter(None, needed), until[0])
+    high = max(until)
     arguments = {"partition": job.partition_id, "job": job.job_id, "low": low, "high": high}
     manual = _manual_times(conn, schedule, arguments, low, high)
     arguments |= {"since": since, "until": until, "needed": needed, "manual": manual}
@@ -132,7 +133,8 @@ def _with_repair(times: _Times, repair: Any) -> _Times:
 
 def _times(conn: Connection, job: Any, arguments: dict[str, Any]) -> list[list[_Times]]:
     """Return the times of each period, or else the last time before it."""
-    since, until = arguments["since"], arguments["until"]
+    since = arguments["since"]
+    until = arguments["until"]
     times: list[list[_Times]] = [[] for _ in since]
     for number, *columns in _scan(conn, sql.OUTCOMES, arguments, min(since), max(until)):
         times[number - 1].append(_Times(*columns))
@@ -161,19 +163,28 @@ def _old_times(
     runs = {key.scheduled_at: run for key, run in related_runs.states_of(conn, keys).items()}
     candidates = [
         _Times(
-            copy.scheduled_at, copy.scheduled_at, copy.run_at,
+            copy.scheduled_at,
+            copy.scheduled_at,
+            copy.run_at,
             _outcome(runs[copy.run_at]) if copy.run_at in runs else copy.status,
-            copy.scheduled_at if copy.is_fired else None, None, copy.run_at if job.task_kind == WORKFLOW else None,
+            copy.scheduled_at if copy.is_fired else None,
+            None,
+            copy.run_at if job.task_kind == WORKFLOW else None,
         )
         for copy in sorted(copies, key=lambda copy: copy.is_fired)
         if copy.scheduled_at not in runs or runs[copy.scheduled_at].stands_for is not None
     ] + [
         _Times(
-            run.stands_for, run.stands_for, run.scheduled_at, _outcome(run), None, run.finished_at,
+            run.stands_for,
+            run.stands_for,
+            run.scheduled_at,
+            _outcome(run),
+            None,
+            run.finished_at,
             run.created_at if run.task_kind == WORKFLOW else None,
         )
         for run in related_runs.stand_ins(conn, job.job_id, arguments["low"], arguments["high"])
-    ]  # fmt: skip
+    ]
     # The newest run of a time counts; for the same run, the later candidate.
     return list({item.last_at: item for item in sorted(candidates, key=lambda item: item.run_at)}.values())
 

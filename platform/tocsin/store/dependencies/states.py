@@ -51,7 +51,8 @@ def put_upstreams(conn: Connection, shards: ShardMap, keys: Sequence[RunKey]) ->
         by_job[row.job_id].append(row)
     specs = SpecReader(conn)
     for rows in by_job.values():
-        after, schedule = After.model_validate(rows[0].after), specs.schedule(rows[0].spec_id)
+        after = After.model_validate(rows[0].after)
+        schedule = specs.schedule(rows[0].spec_id)
         times = [_first_time(conn, row) for row in rows]
         periods = [Period(previous_time(schedule, at) if schedule else at, at) for at in times]
         states = [read(shards, rows[0].namespace, name, set(periods)) for name in after.jobs]
@@ -113,7 +114,8 @@ def _states(
     conn: Connection, namespace: str, name: str, periods: Sequence[Period]
 ) -> dict[Period, UpstreamState]:
     states = dict.fromkeys(periods, UpstreamState(name=name, absence=Absence.UNKNOWN))
-    specs, unanswered = SpecReader(conn), list(periods)
+    specs = SpecReader(conn)
+    unanswered = list(periods)
     jobs = _jobs(conn, namespace, name, min(period.since for period in periods))
     for job in jobs:
         if not unanswered:
@@ -139,7 +141,8 @@ def _states(
 
 
 def _state(specs: SpecReader, job: Any, period: Period, row: records.Record) -> UpstreamState:
-    needed, gaps = row.needed, row.gaps
+    needed = row.needed
+    gaps = row.gaps
     until = max(period.until, needed or period.until)
     first = min(period.since + _MICROSECOND, needed or period.until)
     missed_at = gaps.last_at

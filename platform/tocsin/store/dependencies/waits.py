@@ -116,11 +116,16 @@ def cut_short(conn: Connection, wait: Wait, states: Sequence[UpstreamState], now
 def _ending(wait: Wait, states: Sequence[UpstreamState], now: datetime) -> dict[str, Any]:
     documents = [state.document(any_outcome=wait.any_outcome) for state in states]
     return {
-        "partition": wait.partition, "job": wait.job_id, "at": wait.scheduled_at, "now": now,
-        "names": wait.names, "any_outcome": wait.any_outcome, "give_up_at": wait.give_up_at,
+        "partition": wait.partition,
+        "job": wait.job_id,
+        "at": wait.scheduled_at,
+        "now": now,
+        "names": wait.names,
+        "any_outcome": wait.any_outcome,
+        "give_up_at": wait.give_up_at,
         "ended_at": max((state.ended_at for state in states if state.ended_at), default=None),
         "upstreams": Jsonb(documents) if documents else None,
-    }  # fmt: skip
+    }
 
 
 def postpone(conn: Connection, waits: Sequence[tuple[Wait, bool]]) -> None:
@@ -137,9 +142,14 @@ def change(conn: Connection, job_id: UUID, old: After | None, new: After | None,
     names = list(new.jobs) if new else []
     old_wait, wait = (timedelta(seconds=after.wait_sec if after else 0) for after in (old, new))
     row = {
-        "partition": partition_of(job_id), "job": job_id, "names": names, "upstreams": pending_upstreams(names),
-        "any_outcome": new is not None and new.when == "ended", "old_wait": old_wait, "wait": wait,
+        "partition": partition_of(job_id),
+        "job": job_id,
+        "names": names,
+        "upstreams": pending_upstreams(names),
+        "any_outcome": new is not None and new.when == "ended",
+        "old_wait": old_wait,
+        "wait": wait,
         "is_paused": is_paused,
-    }  # fmt: skip
+    }
     if times := [at for (at,) in conn.execute(sql.WAITING_TIMES, row)]:
         conn.execute(Days.of(times).bind(upstream.CHANGE), row)

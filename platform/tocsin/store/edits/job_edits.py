@@ -111,7 +111,8 @@ def _lock(conn: Connection, refs: Sequence[JobRef], *, deleted: bool = False) ->
     """Lock triggers and jobs of one team. Raises NotFoundError. Index: triggers_job, jobs_pkey."""
     ids = [ref.job_id or records.get(conn, ref).job_id for ref in refs]
     partitions = [ref.partition for ref in refs]
-    keys, key = {"partitions": array(partitions), "jobs": array(ids)}, (jobs.c.partition_id, jobs.c.job_id)
+    keys = {"partitions": array(partitions), "jobs": array(ids)}
+    key = (jobs.c.partition_id, jobs.c.job_id)
     trigger_of = {row.job_id: row for row in conn.execute(_LOCK_TRIGGERS, keys)}
     selected = records.select_jobs().where(
         tuple_(*key).in_([*zip(partitions, ids, strict=True)]), jobs.c.namespace == refs[0].namespace
@@ -122,7 +123,8 @@ def _lock(conn: Connection, refs: Sequence[JobRef], *, deleted: bool = False) ->
         raise StaleReadError
     locked = []
     for ref, job_id in zip(refs, ids, strict=True):
-        job, trigger = records.existing(ref, rows.get(job_id), deleted=deleted), trigger_of.get(job_id)
+        job = records.existing(ref, rows.get(job_id), deleted=deleted)
+        trigger = trigger_of.get(job_id)
         job = replace(job, next_run_at=next_run_at(job.document, trigger.scheduled_at if trigger else None))
         locked.append(LockedJob(job=job, trigger=trigger, now=current[0][0]))
     return locked
@@ -156,7 +158,8 @@ def edit_all(conn: Connection, edits: Sequence[Edit]) -> list[tuple[Job, bool]]:
 
     An unchanged job is not written and keeps its version. Raises NotFoundError, InvalidError, ConflictError.
     """
-    results, revisions = [], []
+    results = []
+    revisions = []
     for item, locked in zip(edits, _lock(conn, [item.ref for item in edits]), strict=True):
         with problems_under(item.pointer):
             revision = _revise(item, locked)
@@ -202,7 +205,8 @@ def _revise(item: Edit, locked: LockedJob) -> _Revision | None:
         return None
     old = parse_job(locked.job.document)
     if new.name != old.name:
-        detail, fix = "the name of a job cannot change", "create a job with the new name and delete this one"
+        detail = "the name of a job cannot change"
+        fix = "create a job with the new name and delete this one"
         raise InvalidError([Problem(pointer="#/name", code="name_immutable", detail=detail, fix=fix)])
     due = next_trigger(locked, old, new)
     job = replace(
@@ -236,7 +240,8 @@ def _declare(conn: Connection, revisions: Sequence[_Revision]) -> None:
 
 def _write(conn: Connection, revisions: Sequence[_Revision]) -> None:
     """Store the jobs with their triggers, specs and gaps."""
-    rows, new_specs = [], {}
+    rows = []
+    new_specs = {}
     for item, locked, old, new, due, job in revisions:
         trigger = locked.trigger
         row = creation.row_of(job.job_id, item.ref.namespace, new, job.document, due, locked.now)
@@ -286,7 +291,8 @@ def _record_unfired(conn: Connection, locked: LockedJob, doc: JobDocument, reaso
     if doc.schedule is None:
         return
     if doc.paused:
-        first, reason = schedules.next_after(doc.schedule, locked.job.updated_at), GapReason.PAUSED
+        first = schedules.next_after(doc.schedule, locked.job.updated_at)
+        reason = GapReason.PAUSED
     else:
         first = locked.trigger.scheduled_at if locked.trigger is not None else None
     while first is not None and first <= locked.now:
@@ -295,12 +301,18 @@ def _record_unfired(conn: Connection, locked: LockedJob, doc: JobDocument, reaso
         conn.execute(
             insert(gaps)
             .values(
-                partition_id=locked.job.partition, job_id=locked.job.job_id, first_at=first, last_at=gap.last,
-                count=gap.count, at_least=gap.at_least, job_version=locked.job.version,
-                reason=gap.reason or reason, spec_id=spec_id,
+                partition_id=locked.job.partition,
+                job_id=locked.job.job_id,
+                first_at=first,
+                last_at=gap.last,
+                count=gap.count,
+                at_least=gap.at_least,
+                job_version=locked.job.version,
+                reason=gap.reason or reason,
+                spec_id=spec_id,
             )
             .on_conflict_do_nothing()
-        )  # fmt: skip
+        )
         first = schedules.next_stop(doc.schedule, gap.last)
 
 

@@ -90,7 +90,8 @@ class Edit:
     @property
     def may_hold_runs_back(self) -> bool:
         """Whether a run that was admitted by the old `concurrency` might have to wait under the new one."""
-        old, new = self.old.concurrency, self.new.concurrency
+        old = self.old.concurrency
+        new = self.new.concurrency
         if new.overlap == "allow" and new.per_minute is None:
             return False
         has_lower_max = new.overlap != "allow" and (old.overlap == "allow" or new.max < old.max)
@@ -108,7 +109,8 @@ class Edit:
     @property
     def adds_rate_to_queue(self) -> bool:
         """Whether permits begin to enforce the job's own `max`."""
-        old, new = self.old.concurrency, self.new.concurrency
+        old = self.old.concurrency
+        new = self.new.concurrency
         return new.needs_permit and not old.needs_permit and new.key is None and new.overlap == "queue"
 
     def row(self) -> dict[str, Any]:

@@ -128,9 +128,14 @@ async def commit(conn: Connection, writes: Sequence[Write], now: datetime) -> li
         if key is not None:
             scopes.add(key.scope)
             item.row.update(
-                key=key.scope, former_key=key.former, key_lock=key.lock, fingerprint=key.fingerprint.hex(),
-                status=item.response.status, headers=item.response.headers, body=item.response.body.decode(),
-            )  # fmt: skip
+                key=key.scope,
+                former_key=key.former,
+                key_lock=key.lock,
+                fingerprint=key.fingerprint.hex(),
+                status=item.response.status,
+                headers=item.response.headers,
+                body=item.response.body.decode(),
+            )
     days = Days.of_keys([write.run for write in writes if isinstance(write, Message)])
     crash_points.point("batch-prepared")
     try:

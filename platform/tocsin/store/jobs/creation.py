@@ -57,7 +57,8 @@ def new_job(
     `workflow_kind` is `job`, `started` or `hidden`; see the table `workflow_jobs`. The schedule counts from `since`
     if that is earlier.
     """
-    job_id, document = new_job_id(namespace, doc.name, now, position), doc.document()
+    job_id = new_job_id(namespace, doc.name, now, position)
+    document = doc.document()
     due = first_due(job_id, doc, min(since or now, now))
     row = row_of(job_id, namespace, doc, document, due, now, is_started=workflow_kind == "started")
     row |= {"workflow_kind": workflow_kind, "version": 1}
@@ -120,7 +121,8 @@ def row_of(
     """Return the row of a new or edited job for the statements in `sql`; `document` is `doc.document()`."""
     definition, extras = stored_parts(document)
     if is_started and (outline := outline_of(definition["task"])):  # see `attempts/large_tasks`
-        definition, body = definition | {"task": outline}, body_of(document["task"])
+        definition = definition | {"task": outline}
+        body = body_of(document["task"])
     else:
         body = changed_body(document["task"])
     spec = doc.schedule and spec_of(doc.schedule, doc.catch_up)

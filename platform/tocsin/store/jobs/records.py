@@ -88,9 +88,16 @@ def wake(conn: Connection, partition: int) -> None:
 def select_jobs() -> Select[Any]:
     """Return a SELECT of jobs with the scheduled time of their trigger; the caller adds conditions."""
     return select(
-        jobs.c.job_id, jobs.c.definition, jobs.c.version, jobs.c.created_at, jobs.c.updated_at,
+        jobs.c.job_id,
+        jobs.c.definition,
+        jobs.c.version,
+        jobs.c.created_at,
+        jobs.c.updated_at,
         case((jobs.c.json_version == jobs.c.version, jobs.c.json_body)).label("json_body"),
-        jobs.c.extras, jobs.c.pause_reason, jobs.c.deleted_at, jobs.c.early_times,
+        jobs.c.extras,
+        jobs.c.pause_reason,
+        jobs.c.deleted_at,
+        jobs.c.early_times,
         triggers.c.scheduled_at.label("stops_at"),
     ).outerjoin(
         triggers,
@@ -99,7 +106,7 @@ def select_jobs() -> Select[Any]:
             triggers.c.job_id == jobs.c.job_id,
             triggers.c.kind == str(TriggerKind.SCHEDULE),
         ),
-    )  # fmt: skip
+    )
 
 
 def job_of(row: Row[Any]) -> Job:

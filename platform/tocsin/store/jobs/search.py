@@ -102,7 +102,8 @@ def find(shards: ShardMap, namespace: str, search: Search, state: State, order: 
         next_time = (_NEXT_TIME if order == "next" else null()).label("next_time")
         statement = select(*_COLUMNS, next_time).where(*criteria, ~IS_IMPLICIT).limit(MAX_MATCHES + 1)
         page = _of_state(conn, statement, state)
-        page.names_only, page.newest_only = names_only, newest_only
+        page.names_only = names_only
+        page.newest_only = newest_only
         return [page]
 
     pages, missing = newest_first(shards, read, lambda _: 0, len(shards.shards))

@@ -104,7 +104,10 @@ def move(shards: ShardMap, plan: Plan, *, say: Report = nothing, reached: Report
 
 class _Mover:
     def __init__(self, shards: ShardMap, plan: Plan, say: Report, reached: Report) -> None:
-        self._shards, self._plan, self._say, self._reached = shards, plan, say, reached
+        self._shards = shards
+        self._plan = plan
+        self._say = say
+        self._reached = reached
         self._id = uuid.uuid4()
         self._done = MoveResult()
         self._source = open_direct(plan.source)
@@ -254,7 +257,8 @@ def finish(shards: ShardMap, plan: Plan, source: DirectConnection, target: Direc
 
 def finish_again(shards: ShardMap, plan: Plan) -> int:
     """Finish a move that died after its switch; `plan.source` is the shard with old rows."""
-    source, target = open_direct(plan.source), open_direct(plan.target)
+    source = open_direct(plan.source)
+    target = open_direct(plan.target)
     try:
         _mark_moved(shards, plan, source)
         return finish(shards, plan, source, target)
@@ -289,8 +293,10 @@ class LeaseKeeper:
     """
 
     def __init__(self, url: str, args: dict[str, Any], interval: float, longest: float) -> None:
-        self._url, self._args = url, args
-        self._interval, self._longest = interval, longest
+        self._url = url
+        self._args = args
+        self._interval = interval
+        self._longest = longest
         self._stopping = threading.Event()
         self.thread = threading.Thread(target=self._run, name="move-lease", daemon=True)
 

@@ -226,13 +226,23 @@ def _output_events(conn: Connection, arguments: dict[str, Any]) -> list[Event]:
     keys = [key_at(*row) for row in conn.execute(_OUTPUT_KEYS, arguments)]
     return [
         Event(
-            channel=row.channel, cause=f"output {row.name}", job_id=row.job_id, name=row.name, since=row.finished_at,
-            scheduled_at=row.scheduled_at, stands_for=row.stands_for, kind="output",
-            error=row.content.decode(errors="replace").replace("\x00", ""), events=1, late_starts=0, late_successes=0,
-            closing=False, is_lasting=True,
+            channel=row.channel,
+            cause=f"output {row.name}",
+            job_id=row.job_id,
+            name=row.name,
+            since=row.finished_at,
+            scheduled_at=row.scheduled_at,
+            stands_for=row.stands_for,
+            kind="output",
+            error=row.content.decode(errors="replace").replace("\x00", ""),
+            events=1,
+            late_starts=0,
+            late_successes=0,
+            closing=False,
+            is_lasting=True,
         )
         for row in read_runs(conn, _OUTPUTS, keys)
-    ]  # fmt: skip
+    ]
 
 
 def _merged(first: Event, second: Event) -> Event:

@@ -247,11 +247,15 @@ def looked(
 ) -> None:
     """Store which jobs are no longer affected and why, and end the notices without any other job."""
     arguments = {
-        "home": home_of(team), "team": team, "now": now,
-        "channels": [job.channel for job in jobs], "causes": [job.cause for job in jobs],
-        "jobs": [job.job_id for job in jobs], "since": [job.since for job in jobs],
+        "home": home_of(team),
+        "team": team,
+        "now": now,
+        "channels": [job.channel for job in jobs],
+        "causes": [job.cause for job in jobs],
+        "jobs": [job.job_id for job in jobs],
+        "since": [job.since for job in jobs],
         "reasons": [reasons.get(job) for job in jobs],
-    }  # fmt: skip
+    }
     conn.execute(_LOOKED, arguments)
     if reasons:
         conn.execute(_END, arguments)

@@ -108,7 +108,8 @@ def _outcomes(conn: Connection, jobs: Sequence[AffectedJob]) -> dict[AffectedJob
     unresolved |= _unresolved(conn, list(runs.keys() - unresolved))
     outcomes = {}
     for job, key in keys.items():
-        run, repair = runs.get(key), repairs[key] if key in newest else None
+        run = runs.get(key)
+        repair = repairs[key] if key in newest else None
         outcomes[job] = _Outcome(
             at=(run and run.stands_for) or job.scheduled_at,
             status=repair.status if repair else run and run.status,

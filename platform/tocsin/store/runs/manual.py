@@ -100,7 +100,8 @@ def rerun(
             code="run_not_final",
             fix="wait until it has ended, or cancel it first",
         )
-    task, ref = run.changed_task, JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
+    task = run.changed_task
+    ref = JobRef(partition=key.partition, namespace=job.namespace, job_id=key.job_id)
     if run.task_kind == WORKFLOW:  # a reset has the call in its history
         task = None if may_be_live else earlier_starts.task_for_retry(conn, key, records.get(conn, ref), task)
     new = _insert(conn, job, current_time(conn), RunOrigin.RERUN, rerun_of=key.scheduled_at, task=task)
@@ -199,13 +200,22 @@ def _insert(
     for scheduled_at in (now + step * _STEP for step in range(_TRIES)):
         key = key_of(job.job_id, scheduled_at)
         row = {
-            "partition": key.partition, "job": job.job_id, "scheduled_at": scheduled_at, "now": now,
-            "origin": str(origin), "version": job.version, "tier": job.tier, "kind": job.task_kind,
-            "has_overlap_policy": job.overlap != Overlap.ALLOW, "rerun_of": rerun_of,
+            "partition": key.partition,
+            "job": job.job_id,
+            "scheduled_at": scheduled_at,
+            "now": now,
+            "origin": str(origin),
+            "version": job.version,
+            "tier": job.tier,
+            "kind": job.task_kind,
+            "has_overlap_policy": job.overlap != Overlap.ALLOW,
+            "rerun_of": rerun_of,
             "task": None if task is None else json.dumps(task),
-            "delayed_to": scheduled_at + delay if delay else None, "limit_key": limit_key,
-            "hint": WORKERS_FIRST if queue else str(key.partition), "start": f"{queue} {key}" if queue else None,
-        }  # fmt: skip
+            "delayed_to": scheduled_at + delay if delay else None,
+            "limit_key": limit_key,
+            "hint": WORKERS_FIRST if queue else str(key.partition),
+            "start": f"{queue} {key}" if queue else None,
+        }
         if conn.exec_driver_sql(creation.START, row).first():
             return key
     raise ConflictError("too many runs of this job are starting now", code="run_exists", fix="try again")

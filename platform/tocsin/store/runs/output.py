@@ -73,7 +73,8 @@ class HeadTail:
         content = bytes(self._head + self._tail)
         gap = self._skipped is not None
         if left_out or gap:
-            head, tail = _whole_end(bytes(self._head)), _whole_start(bytes(self._tail))
+            head = _whole_end(bytes(self._head))
+            tail = _whole_start(bytes(self._tail))
             left_out = self.size - len(head) - len(tail)
             many = f"{left_out}" if not gap else f"more than {left_out}" if left_out else "some"
             content = head + f"\n[… {many} bytes left out …]\n".encode() + tail

@@ -166,7 +166,9 @@ def _run_of(key: RunKey, row: Any) -> Run:
         Attempt(**fields | {name: _time(fields[name]) for name in ("started_at", "finished_at")})
         for fields in row.attempts or ()
     ]
-    all_attempts, traceback, output = past + _last(row, past), None, None
+    all_attempts = past + _last(row, past)
+    traceback = None
+    output = None
     if row.error is not None:
         traceback = row.traceback if row.reason in REASONS_WITH_TRACEBACK else None
         traceback = row.workflow_traceback if traceback is None else traceback
@@ -207,12 +209,21 @@ def _time(value: str | None) -> Any:
     return value and datetime.fromisoformat(value)
 
 
-def just_started(key: RunKey, job_name: str, tier: str, kind: str, delay: timedelta = timedelta(0)) -> Run:
+def just_started(
+    key: RunKey, job_name: str, tier: str, task_kind: str, delay: timedelta = timedelta(0)
+) -> Run:
     """Return a manual run as it is stored at its start, without reading it."""
     row = SimpleNamespace(**_NULLS)
-    row.job_id, row.scheduled_at, row.created_at = key.job_id, key.scheduled_at, key.scheduled_at
-    row.status, row.origin, row.tier, row.task_kind = "scheduled", "manual", tier, kind
-    row.attempt, row.job_version, row.cancel_requested = 0, 1, False
+    row.job_id = key.job_id
+    row.scheduled_at = key.scheduled_at
+    row.created_at = key.scheduled_at
+    row.status = "scheduled"
+    row.origin = "manual"
+    row.tier = tier
+    row.task_kind = task_kind
+    row.attempt = 0
+    row.job_version = 1
+    row.cancel_requested = False
     return Run(
         key=key,
         job_name=job_name,
@@ -277,7 +288,8 @@ def scan_matching(
     `of_jobs` returns the conditions that select the jobs' rows in a table. Live runs and unresolved failures are
     listed in tables without days, so a search for them omits all other old days.
     """
-    low, high = run_filter.start, run_filter.before
+    low = run_filter.start
+    high = run_filter.before
     if run_filter.is_unresolved:
         in_span = Days.between(low, high).clause(dead_runs.c.scheduled_at)
         yield from read_each(conn, day_groups(conn, dead_runs, in_span, *of_jobs(dead_runs)), read)

@@ -97,7 +97,8 @@ def rows(
         run_criteria.append(_is_before(after.scheduled_at, after.job_id))
         end = after.scheduled_at + _MICROSECOND
         run_filter = replace(run_filter, before=min(run_filter.before or end, end))
-    job_keys, statuses = None, run_filter.statuses or tuple(RunStatus)
+    job_keys = None
+    statuses = run_filter.statuses or tuple(RunStatus)
     # Without a start, reading by job would read the whole history of each.
     if run_filter.start is not None or job_filter.name is not None or RunStatus.SUCCEEDED in statuses:
         job_keys = few_jobs(conn, job_criteria, FEW_JOBS if job_filter.name is None else FEW_NAMED_JOBS)
@@ -150,7 +151,8 @@ def _by_time(
         matches += [row for row in chunk if row.matches]
         if len(chunk) < size:
             break
-        before, size = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)], min(4 * size, MAX_CHUNK)
+        before = [_is_before(chunk[-1].scheduled_at, chunk[-1].job_id)]
+        size = min(4 * size, MAX_CHUNK)
     return matches[:limit]
 
 

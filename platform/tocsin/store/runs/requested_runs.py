@@ -68,7 +68,8 @@ def start(
         rows = [(instant + place * _MICROSECOND, *times) for place, times in enumerate(relocated)]
         inserted = _insert(conn, job_id, rows, by, now)
         relocated = [row[1:] for row in rows if key_at(job_id, row[0]) not in inserted]
-        started, instant = started + inserted, rows[-1][0] + _MICROSECOND
+        started = started + inserted
+        instant = rows[-1][0] + _MICROSECOND
     if replaced := [key_at(job_id, run.scheduled_at) for run in new.values() if run]:
         conn.execute(sql.FORGET_DEAD, key_arguments(replaced))
     _release(conn, shards, started)
@@ -107,9 +108,14 @@ def _insert(
     times, stands_for, rerun_of = map(list, zip(*rows, strict=True))
     days.ensure(conn, {days.day_of(at) for at in times})
     arguments = {
-        "partition": partition_of(job_id), "job": job_id, "by": by, "now": now, "times": times,
-        "stands_for": stands_for, "rerun_of": rerun_of,
-    }  # fmt: skip
+        "partition": partition_of(job_id),
+        "job": job_id,
+        "by": by,
+        "now": now,
+        "times": times,
+        "stands_for": stands_for,
+        "rerun_of": rerun_of,
+    }
     return [key_at(job_id, at) for (at,) in conn.execute(creation.START_REQUESTED, arguments)]
 
 

@@ -103,7 +103,8 @@ class Group:
         if other.oldest.scheduled_us < self.oldest.scheduled_us:
             self.oldest = other.oldest
         if other.newest.scheduled_us > self.newest.scheduled_us:
-            self.newest, self.error = other.newest, other.error
+            self.newest = other.newest
+            self.error = other.error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -301,7 +302,8 @@ def select_held(
     def listed_in(table: Any) -> Any:
         return table.join(live_runs, same_key(table, live_runs, "scheduled_at"))
 
-    status, reason = live_runs.c.status, live_runs.c.reason
+    status = live_runs.c.status
+    reason = live_runs.c.reason
     sources = (
         (live_runs, [status == "queued"]),
         (live_runs, [live_runs.c.limited, status == "waiting", reason.is_distinct_from("limit")]),

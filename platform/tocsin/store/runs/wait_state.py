@@ -54,7 +54,8 @@ class WaitState:
     """Workers and permits that runs wait for. Each is read once, when the first run needs it."""
 
     def __init__(self, settings: Settings, run_in: RunIn) -> None:
-        self._settings, self._run_in = settings, run_in
+        self._settings = settings
+        self._run_in = run_in
         self.workers = cache(self._read_workers)
         self.permits = cache(self._read_permits)
 

@@ -156,10 +156,12 @@ def _rest_of_hour(spec: str, now: datetime, end: datetime) -> int:
 @lru_cache(maxsize=10_000)
 def _times(spec: str, start: datetime, hours: int, begin: datetime) -> Sequence[tuple[int, int]]:
     """Return the hours from `begin` on that have times, each with their number."""
-    schedule, counts = schedule_of(spec), []
+    schedule = schedule_of(spec)
+    counts = []
     first = schedules.next_after(schedule, begin - _MICROSECOND)
     while first is not None and (hour := (first - start) // HOUR) < hours:
-        last, count = start + (hour + 1) * HOUR - _MICROSECOND, 1
+        last = start + (hour + 1) * HOUR - _MICROSECOND
+        count = 1
         following = schedules.next_after(schedule, first)
         if following is not None and following <= last:
             count += schedules.count_between(schedule, first, last, _ALL)[0]

@@ -73,7 +73,8 @@ def read(shards: ShardMap, namespace: str, start: datetime, end: datetime) -> Du
 
 def _due_specs(rows: list[calendar.SpecJobs], start: datetime, end: datetime) -> tuple[list[_DueSpec], bool]:
     """Return the specs with times in the span, earliest first, and whether all specs were examined."""
-    specs, complete = [], sum(row.jobs for row in rows) <= calendar.MAX_JOBS
+    specs = []
+    complete = sum(row.jobs for row in rows) <= calendar.MAX_JOBS
     try:
         for row in rows:
             schedule = calendar.schedule_of(row.spec)
@@ -89,7 +90,8 @@ def _due_specs(rows: list[calendar.SpecJobs], start: datetime, end: datetime) ->
 # Index: jobs_spec or jobs_team. Cost: MAX_LISTED_JOBS rows, and those of paused and foreign jobs with these specs.
 def _earliest_jobs(conn: Connection, criteria: list[Any], specs: list[_DueSpec]) -> list[DueJob]:
     """Return the jobs of the first specs, until the list is full."""
-    by_id, room = {}, MAX_LISTED_JOBS
+    by_id = {}
+    room = MAX_LISTED_JOBS
     for spec in specs:
         by_id[spec.spec_id] = spec
         if (room := room - spec.jobs) <= 0:

@@ -190,7 +190,8 @@ def first_time(conn: Connection, job: Job, start: datetime, end: datetime) -> da
 
     Until the last change of the job, records decide. Index: runs_pkey of the days between; gaps_pkey.
     """
-    schedule, before = parse_job(job.document).schedule, start - _MICROSECOND
+    schedule = parse_job(job.document).schedule
+    before = start - _MICROSECOND
     since = min(job.updated_at, job.next_run_at - _MICROSECOND) if job.next_run_at else job.updated_at
     computed = schedule and schedules.next_after(schedule, before)
     run = conn.execute(
@@ -223,7 +224,8 @@ def facts(
     `names`: include the person who paused the job. Index: runs_pkey of the day, gaps_pkey, takeovers_pkey,
     audit_events_pkey. Cost: a few rows of each.
     """
-    now, document = database_now(conn), parse_job(job.document)
+    now = database_now(conn)
+    document = parse_job(job.document)
     jitter = (
         schedules.jitter_for(job.job_id, at, document.schedule.jitter) if document.schedule else timedelta(0)
     )
@@ -231,7 +233,8 @@ def facts(
     run = _run_facts(conn, job, document, namespace, at, retention, now=now, maintenance=maintenance)
     gap = None if run else _gap_facts(conn, job, at, document.schedule)
     until = (run.account.started_at or now) if run else gap.recorded_at if gap else now
-    schedule, lost_at = gap.schedule if gap else document.schedule, None
+    schedule = gap.schedule if gap else document.schedule
+    lost_at = None
     if run is None and schedule is not None:
         # A time that a node has yet to fire is not lost.
         past = now - retention, min(now, (job.next_run_at or now) - _MICROSECOND)
@@ -282,7 +285,8 @@ def _run_facts(
         *(reading.get(conn, key_of(job.job_id, row.scheduled_at), namespace, retention) for row in repairs),
     ]
     run = max(reversed(chain), key=lambda run: (not run.final, run.row.finished_at or now))
-    row, key = run.row, run.key
+    row = run.row
+    key = run.key
     return time_facts.RunFacts(
         run_id=str(key),
         status=row.status,

@@ -47,7 +47,8 @@ def _count(conn: Connection, job_keys: Any, start: datetime, hours: int, now: da
     recent.read_by_index(conn)
     counts: dict[int, int] = {}
     for end in range(hours, 0, -_HOURS_PER_STATEMENT):
-        first, room = max(end - _HOURS_PER_STATEMENT, 0), MAX_COUNTED_RUNS - sum(counts.values())
+        first = max(end - _HOURS_PER_STATEMENT, 0)
+        room = MAX_COUNTED_RUNS - sum(counts.values())
         in_span = (
             runs.c.scheduled_at >= start + first * HOUR,
             runs.c.scheduled_at < min(start + end * HOUR, now),

@@ -122,7 +122,8 @@ class KeptRuns:
         *,
         resettable: bool = False,
     ) -> None:
-        self._connection, self._runs = connection, f"runs_{day:%Y%m%d}"
+        self._connection = connection
+        self._runs = f"runs_{day:%Y%m%d}"
         self._in_retention = _IN_RETENTION.format(**_times(day, oldest))
         kept = _kept_sql(day, oldest, last_runs, _RESETTABLE if resettable else "false")
         connection.execute("DROP TABLE IF EXISTS pg_temp.kept")

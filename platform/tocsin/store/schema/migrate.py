@@ -122,7 +122,8 @@ def _session(url: str, *, declared_direct: bool) -> Iterator[Connection]:
     shard = Shard(name="", url=url, direct_url=url if declared_direct else "")
     # Managed services set a limit for each role, and building an index takes longer.
     with closing(connect_direct(shard, session={"statement_timeout": "0"}, is_long_work=True)) as conn:
-        conn.autocommit, conn.prepare_threshold = False, None
+        conn.autocommit = False
+        conn.prepare_threshold = None
         with create_engine(DIALECT, creator=lambda: conn, poolclass=NullPool).connect() as connection:
             yield connection
 

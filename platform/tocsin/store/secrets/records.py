@@ -47,9 +47,12 @@ def put(conn: Connection, keys: Keyring, namespace: str, name: str, value: str) 
     """Store a secret, or its next version. Raises SecretKeyError. Index: secrets_pkey."""
     sealed = keys.seal(value.encode(), place_of(namespace, name))
     row = insert(secrets).values(
-        partition_id=partition_of_secret(namespace, name), namespace=namespace, name=name, version=1,
+        partition_id=partition_of_secret(namespace, name),
+        namespace=namespace,
+        name=name,
+        version=1,
         **_columns(sealed),
-    )  # fmt: skip
+    )
     kept = {"version": secrets.c.version + 1, "updated_at": func.clock_timestamp(), **_columns(sealed)}
     put = row.on_conflict_do_update(index_elements=["partition_id", "namespace", "name"], set_=kept)
     return _secret(conn.execute(put.returning(*_PUBLIC)).one())

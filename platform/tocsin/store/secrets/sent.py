@@ -28,7 +28,8 @@ def values(keys: Keyring, key: RunKey, stored: bytes | None) -> tuple[str, ...]:
     """Return the values in the run's row; empty when there are none. Raises SecretKeyError."""
     if not stored:
         return ()
-    key_id, payload = stored[:_KEY_ID_BYTES], stored[_KEY_ID_BYTES + _LENGTH_BYTES :]
+    key_id = stored[:_KEY_ID_BYTES]
+    payload = stored[_KEY_ID_BYTES + _LENGTH_BYTES :]
     length = int.from_bytes(stored[_KEY_ID_BYTES : _KEY_ID_BYTES + _LENGTH_BYTES], "big")
     sealed = SealedValue(key_id=key_id.decode(), wrapped_key=payload[:length], content=payload[length:])
     return tuple(json.loads(keys.open(sealed, _place(key))))

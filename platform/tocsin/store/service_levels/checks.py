@@ -87,7 +87,8 @@ def _read(conn: Connection, checks: Sequence[Any]) -> list[list[Any]]:
 
     rows: list[Any] = []
     if behind := [check for check in checks if check.searched_to < check.horizon and not check.deleted]:
-        low, high = min(check.searched_to for check in behind), max(check.horizon for check in behind)
+        low = min(check.searched_to for check in behind)
+        high = max(check.horizon for check in behind)
         rows += scan(conn, read, low=low, high=high)
     # Every statement returns the gaps, and a row for each check.
     by_check: dict[Any, dict[Any, Any]] = defaultdict(dict)
@@ -110,13 +111,16 @@ def _recover(conn: Connection, breaches: Sequence[Any], arguments: dict[str, Any
         (breaches[row.n - 1], row) for row in scan(conn, read, low=min(first_times), high=max(last_times))
     ]
     chains = repairs(conn, [(breach.job_id, row.created_at) for breach, row in rows if row.repaired_at])
-    reached, reached_at = Counter[Any](), dict[Any, datetime]()
+    reached = Counter[Any]()
+    reached_at = dict[Any, datetime]()
     for breach, row in rows:
-        times, at = row.times, row.at
+        times = row.times
+        at = row.at
         if row.repaired_at:
             chain = chains.get(key_at(breach.job_id, row.repaired_at), [])
             moments = [run.started_at if breach.level == "start" else run.succeeded_at for run in chain]
-            times, at = 1, min(filter(None, moments), default=None)
+            times = 1
+            at = min(filter(None, moments), default=None)
         if at is not None:
             reached[breach] += times
             reached_at[breach] = max(at, reached_at.get(breach, at))
@@ -133,7 +137,9 @@ def _columns(rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
 
 def _store_verdicts(conn: Connection, judgements: Sequence[Judgement], now: datetime) -> Counter[str]:
     """Add the verdicts to the daily counts and the breaches; return the breached times by level."""
-    counts, breaches, breached = [], list[list[Any]](), Counter[str]()
+    counts = []
+    breaches = list[list[Any]]()
+    breached = Counter[str]()
     for judgement in judgements:
         key = judgement.check.partition_id, judgement.check.job_id, judgement.check.level
         series: list[Any] | None = None  # breach of the missed times just before
@@ -171,11 +177,19 @@ def _advance(conn: Connection, judgements: Sequence[Judgement], arguments: dict[
     )
     rows = [
         (
-            check.partition_id, check.job_id, check.level, check.deleted, check.within_us + check.jitter_us,
-            check.pending, check.paused_at, checked_to, None if resume_at else _searched_to(check), resume_at,
+            check.partition_id,
+            check.job_id,
+            check.level,
+            check.deleted,
+            check.within_us + check.jitter_us,
+            check.pending,
+            check.paused_at,
+            checked_to,
+            None if resume_at else _searched_to(check),
+            resume_at,
         )
         for check, _, checked_to, resume_at in judgements
-    ]  # fmt: skip
+    ]
     # Only a run whose deadline is before the next look can bring that look forward.
     lags = {(check.within_us + check.jitter_us) * _MICROSECOND for check, *_ in judgements}
     days = Days.of(arguments["now"] - lag + ahead for lag in lags for ahead in (timedelta(0), RELOOK))

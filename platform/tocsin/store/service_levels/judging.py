@@ -54,13 +54,17 @@ class Judge:
         maintenance: Sequence[Window],
         max_times: int,
     ) -> None:
-        self._conn, self._now, self._oldest = conn, now, now - retention
-        self._maintenance, self._max_times = maintenance, max_times
+        self._conn = conn
+        self._now = now
+        self._oldest = now - retention
+        self._maintenance = maintenance
+        self._max_times = max_times
         self._specs = SpecReader(conn)
 
     def times_of(self, rows: Sequence[Any]) -> Judgement:
         """Judge the next times of one check, in their order."""
-        check, verdicts = rows[0], list[Verdict]()
+        check = rows[0]
+        verdicts = list[Verdict]()
         is_cut = len(rows) == self._max_times
         checked_to = check.checked_to
         resume_at: datetime | None
@@ -136,7 +140,8 @@ class Judge:
             yield verdict._replace(
                 gap_at=gap.first, continues=continues if verdict.result == MISSED else None
             )
-            at, continues = schedules.next_after(schedule, at), None
+            at = schedules.next_after(schedule, at)
+            continues = None
 
     def _whole_gap(self, gap: Any, schedule: schedules.Schedule | None) -> Verdict:
         """Judge a planned gap, or one whose times are unknown because an older release has recorded it."""

@@ -26,7 +26,8 @@ NEEDED = {
 OVERFLOW_SECONDS = 2.0
 REFUSAL_SECONDS = 20.0  # time for which a refused connection is tried again
 # Two thresholds, because closing the extra connections frees some.
-_SCARCE, _PLENTY = 20, 40
+_SCARCE = 20
+_PLENTY = 40
 # Shared memory of the server. `backend_type` is hidden for the sessions of other roles.
 FREE = """
 SELECT least(

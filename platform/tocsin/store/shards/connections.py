@@ -259,7 +259,8 @@ def _create_engine(url: str, size: int) -> Engine:
     def create() -> Connection:
         conn = connect(url, autocommit=False, session={}, patience=0)
         # `transactions` tunes each transaction. Prepared statements would get generic plans; see CUSTOM_PLANS.
-        conn.local, conn.prepare_threshold = "", None
+        conn.local = ""
+        conn.prepare_threshold = None
         return conn
 
     def connected(_conn: Any, record: Any) -> None:
@@ -283,7 +284,8 @@ def _create_engine(url: str, size: int) -> Engine:
 
 
 def _autocommit(conn: Any, statement: str) -> Any:
-    before, conn.autocommit = conn.autocommit, True
+    before = conn.autocommit
+    conn.autocommit = True
     cursor = conn.execute(statement)
     conn.autocommit = before
     return cursor

@@ -65,7 +65,8 @@ class KeptConnections:
     def _take(self, shard: Shard) -> Connection:
         if shard not in self._pools:
             self._pools[shard] = _pools.setdefault(shard.url, Pool(shard.url, "node"))
-        pool, began = self._pools[shard], monotonic()
+        pool = self._pools[shard]
+        began = monotonic()
         while (conn := pool.take(self._tuning)) is None:
             if not pool.reserve(waited := monotonic() - began):
                 sleep(POLL_SECONDS)

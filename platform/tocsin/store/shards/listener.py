@@ -22,7 +22,9 @@ class Listener:
     def __init__(
         self, shard: Shard, handlers: Mapping[str, Callable[[str], None]], role: str = "worker"
     ) -> None:
-        self._shard, self._handlers, self._role = shard, handlers, role
+        self._shard = shard
+        self._handlers = handlers
+        self._role = role
         self.is_listening = False
 
     async def run(self) -> None:

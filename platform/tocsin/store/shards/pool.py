@@ -25,7 +25,8 @@ class Pool(Generic[C]):
     """Idle connections, and the count of all. Thread-safe, and never blocks."""
 
     def __init__(self, url: str, role: str) -> None:
-        self._url, self._size = url, capacity.POOL_SIZES[role]
+        self._url = url
+        self._size = capacity.POOL_SIZES[role]
         self._lock = threading.Lock()
         self._idle: dict[C, float] = {}  # with the time of their release, oldest first
         self._count = 0

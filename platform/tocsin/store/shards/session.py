@@ -49,10 +49,15 @@ _SHORTEST = {
     "idle_in_transaction_session_timeout": "60000",
 }
 # The view pg_settings would take a new session several milliseconds. Older servers lack some settings.
-_DIFFERENCES = ", ".join([
-    *(f"current_setting('{name}', true) <> '{value}'" for name, value in _REQUIRED.items()),
-    *(f"nullif(current_setting('{name}'), '0')::interval < '{value} ms'" for name, value in _SHORTEST.items()),
-])  # fmt: skip
+_DIFFERENCES = ", ".join(
+    [
+        *(f"current_setting('{name}', true) <> '{value}'" for name, value in _REQUIRED.items()),
+        *(
+            f"nullif(current_setting('{name}'), '0')::interval < '{value} ms'"
+            for name, value in _SHORTEST.items()
+        ),
+    ]
+)
 # Several times faster than the default, pglz. A server may be built without it.
 _PREFER_LZ4 = (
     "DO 'BEGIN SET default_toast_compression = lz4; EXCEPTION WHEN invalid_parameter_value THEN NULL; END'"

@@ -66,7 +66,9 @@ class ShardConnection:
     def __init__(
         self, url: str, name: str, *, settings: Mapping[str, str] | None = None, role: str = "worker"
     ) -> None:
-        self._url, self._role, self._tuning = url, role, tuning_with(settings)
+        self._url = url
+        self._role = role
+        self._tuning = tuning_with(settings)
         self.name = name
         self._pool: _SharedPool | None = None
         self._failures = 0
@@ -120,7 +122,8 @@ class ShardConnection:
 
     async def close(self) -> None:
         """Close the connections, unless other loops use them."""
-        pool, self._pool = self._pool, None
+        pool = self._pool
+        self._pool = None
         if pool is not None:
             pool.users.discard(self)
             if not pool.users:
@@ -173,7 +176,9 @@ class Batches(Generic[T, R]):
         size: int = 200,
         key_of: Callable[[T], RunKey] | None = None,
     ) -> None:
-        self._work, self._size, self._key_of = work, size, key_of
+        self._work = work
+        self._size = size
+        self._key_of = key_of
         self._waiting: deque[tuple[T, asyncio.Future[R]]] = deque()
         self._task: asyncio.Task[None] | None = None
 

@@ -204,7 +204,8 @@ def _begin(conn: Connection, shard: Shard, partition: int | None) -> None:
 
 def _translated(shard: Shard, error: Exception) -> Exception:
     """Return the error for the caller; database errors unrelated to the shard's state are returned unchanged."""
-    cause, fault = cast(psycopg.Error, cause_of(error)), classify(error)
+    cause = cast(psycopg.Error, cause_of(error))
+    fault = classify(error)
     if fault is Fault.ISOLATION:
         engine_for(shard.url).dispose()
     match fault:

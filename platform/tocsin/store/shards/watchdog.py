@@ -61,7 +61,9 @@ class Watch:
     def __init__(
         self, conn: psycopg.BaseConnection[Any], conninfo: str, *, is_long_work: bool = False
     ) -> None:
-        self._pgconn, self._is_long_work, self._opened_at = conn.pgconn, is_long_work, monotonic()
+        self._pgconn = conn.pgconn
+        self._is_long_work = is_long_work
+        self._opened_at = monotonic()
         self.address = make_conninfo(conninfo, host=conn.info.host, port=conn.info.port)
         self.backend_pid: int | None = None
         self.thread: threading.Thread | None = None
@@ -117,7 +119,8 @@ class Watch:
         if result is Doubt.REFUSED:
             self._checked_at = now
         unconfirmed_since = max(since, self._confirmed_at)
-        was_doubted, self._doubted_at = self._doubted_at > unconfirmed_since, now
+        was_doubted = self._doubted_at > unconfirmed_since
+        self._doubted_at = now
         return (
             was_doubted
             and now - unconfirmed_since > result.value[self._is_long_work]

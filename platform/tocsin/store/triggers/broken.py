@@ -60,7 +60,8 @@ def set_aside(conn: Connection, plans: PlanCache, owned: Owned) -> SetAside:
 
     First checks without locks whether there are any, because the lock of each partition is written to the WAL.
     """
-    result, keys = SetAside(), list(plans.failed)
+    result = SetAside()
+    keys = list(plans.failed)
     plans.failed.clear()
     failed = {"specs": [key[0] for key in keys], "times": [key[1] for key in keys]}
     with session_settings(conn):

@@ -292,7 +292,8 @@ def _plan_arrays(plans: dict[Key, CatchUpDecision]) -> dict[str, str]:
 
 
 def _row_arrays(rows: Collection[tuple[Key, CatchUpDecision]]) -> dict[str, str]:
-    keys, plans = [key for key, _ in rows], [plan for _, plan in rows]
+    keys = [key for key, _ in rows]
+    plans = [plan for _, plan in rows]
     gaps = [plan.gap for plan in plans]
     return {
         "spec_ids": array([spec_id for spec_id, _, _ in keys]),

@@ -232,12 +232,22 @@ def _hold_back(
     """Insert a run that waits for upstream jobs; return the number of runs."""
     after = After.model_validate(job.after)
     row = {
-        "partition": trigger.partition, "job": trigger.job_id, "at": at, "since": since, "now": now,
-        "version": job.version, "tier": job.tier, "kind": job.task_kind, "namespace": job.namespace,
-        "has_overlap_policy": job.limit.overlap is not Overlap.ALLOW, "names": list(after.jobs),
+        "partition": trigger.partition,
+        "job": trigger.job_id,
+        "at": at,
+        "since": since,
+        "now": now,
+        "version": job.version,
+        "tier": job.tier,
+        "kind": job.task_kind,
+        "namespace": job.namespace,
+        "has_overlap_policy": job.limit.overlap is not Overlap.ALLOW,
+        "names": list(after.jobs),
         "upstreams": pending_upstreams(after.jobs),
-        "any_outcome": after.when == "ended", "wait": timedelta(seconds=after.wait_sec), "jitter": trigger.jitter_us,
-    }  # fmt: skip
+        "any_outcome": after.when == "ended",
+        "wait": timedelta(seconds=after.wait_sec),
+        "jitter": trigger.jitter_us,
+    }
     return len(conn.execute(creation.HOLD_BACK, row).fetchall())
 
 
@@ -422,12 +432,14 @@ def _admit(
     overflowing: Counter[JobKey] = Counter()
     dropped: list[tuple[Any, ...]] = []
     for key, runs in candidates.items():
-        job, counts = jobs[key], live.get(key, _Live())
+        job = jobs[key]
+        counts = live.get(key, _Live())
         room = max(MAX_LATE_RUNS, job.limit.queue_size) - counts.waiting
         for candidate, verdict in _verdicts(job.limit, counts, runs):
             status, reason = _OUTCOME[verdict]
             if status is RunStatus.QUEUED and job.limit_key is not None:
-                status, reason = RunStatus.SCHEDULED, "limit"
+                status = RunStatus.SCHEDULED
+                reason = "limit"
                 tier = Tier.BATCH if candidate.is_backfill else Tier(job.tier)
                 place = None if candidate.is_requested else places.get(key[1])
                 awaiting_permit.append((*key, candidate.scheduled_at, job.limit_key, tier.rank, place))

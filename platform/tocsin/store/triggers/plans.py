@@ -132,7 +132,8 @@ class PlanCache:
         The list ends before a gap, before the schedule's last time, and with the day, which limits the locked tables.
         """
         spec_id, at, jitter_us = key
-        day, due_until = days.day_of(at), now - timedelta(microseconds=jitter_us)
+        day = days.day_of(at)
+        due_until = now - timedelta(microseconds=jitter_us)
         plans: list[CatchUpDecision] = []
         while len(plans) < min(count, MAX_MISSED_TIMES) and at <= due_until and days.day_of(at) == day:
             plan = self._plan((spec_id, at, jitter_us), now)

@@ -69,7 +69,8 @@ def lost_time(
         return None
     zone = schedule.time_zone
     day = local_day(zone, moved_to)
-    start, end = first_moment(zone, day), end_of(zone, day)
+    start = first_moment(zone, day)
+    end = end_of(zone, day)
     fired = conn.execute(
         Days.between(start, end).bind(_FIRED_TIMES), (partition_of(job_id), job_id, start, end)
     )
@@ -89,10 +90,12 @@ def changed_days(
     now: datetime,
 ) -> Iterator[ChangedDay]:
     """Yield the shifted days that have run and would run again, and past ones whose run was still to come."""
-    old_moves, new_moves = _moves(old, now), _moves(new, now)
+    old_moves = _moves(old, now)
+    new_moves = _moves(new, now)
     today = local_day(old.time_zone, now)
     for day in sorted({*old_moves, *new_moves}):
-        before, after = _time_for(old, old_moves, day), _time_for(new, new_moves, day)
+        before = _time_for(old, old_moves, day)
+        after = _time_for(new, new_moves, day)
         if before is None:
             continue
         if before <= now and after is not None and after > now:

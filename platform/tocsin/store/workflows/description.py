@@ -89,7 +89,8 @@ def describe(conn: Connection, key: RunKey, served: ServedQueues, *, is_brief: b
     """Return the description of a workflow that exists. Cost: reads its history and the runs of its activities."""
     parameters = key_parameters(key) | {"is_brief": is_brief}
     row = conn.execute(_WORKFLOW, parameters).one()
-    own, successor = row.own or {}, lookup.newest_successor(conn, key)
+    own = row.own or {}
+    successor = lookup.newest_successor(conn, key)
     task = (
         task_from_text(own["task"])
         if own
@@ -144,9 +145,13 @@ def _messages(rows: Iterable[Any], unhandled: Iterable[str]) -> list[Message]:
         for fields in data["signals"] if row.kind == Kind.STARTED else [data]:
             name = fields["name"]
             message = Message(
-                kind=kind, name=name, at=row.at, args=fields.get("args", []), kwargs=fields.get("kwargs", {}),
+                kind=kind,
+                name=name,
+                at=row.at,
+                args=fields.get("args", []),
+                kwargs=fields.get("kwargs", {}),
                 state="unread" if row.number is None else "unhandled" if name in unhandled else "received",
-            )  # fmt: skip
+            )
             latest[kind, fields["id"] if kind is Kind.UPDATE else name] = message
             messages.append(message)
     return messages[-MAX_MESSAGES:]

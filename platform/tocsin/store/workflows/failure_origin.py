@@ -33,7 +33,9 @@ class Origin:
 
 def find(conn: Connection, key: RunKey) -> Origin | None:
     """Return None unless an activity or a child has failed the workflow. Cost: reads each history on the way."""
-    origin, event, run = None, None, _read(conn, key)
+    origin = None
+    event = None
+    run = _read(conn, key)
     for _ in range(_MAX_DEPTH):
         if run.task_kind != WORKFLOW or run.status != RunStatus.FAILED:
             break
@@ -44,7 +46,8 @@ def find(conn: Connection, key: RunKey) -> Origin | None:
         if not spans:
             break
         span = spans[-1]
-        key, event = parse_run_id(span.earlier_run or "") or own_run(key, span.seq), event or span.ended_by
+        key = parse_run_id(span.earlier_run or "") or own_run(key, span.seq)
+        event = event or span.ended_by
         if (
             run := _read(conn, key)
         ) is None:  # a reset has reused the outcome of a run that is no longer kept

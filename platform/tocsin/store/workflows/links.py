@@ -126,10 +126,13 @@ def read(conn: Connection, key: RunKey, namespace: str) -> Link:
     # Labels of tocsin itself would make the workflow a member of a set of job files.
     labels = {name: value for name, value in row.labels.items() if not name.startswith("tocsin.")}
     return Link(
-        key=key, lineage=row.lineage, namespace=namespace, parent=key_of(row.parent_job, row.parent_at),
+        key=key,
+        lineage=row.lineage,
+        namespace=namespace,
+        parent=key_of(row.parent_job, row.parent_at),
         workflow=lookup.linked_run(row),
         inherited={"tier": row.tier, "owner": row.owner, "pool": row.pool, "labels": labels},
-    )  # fmt: skip
+    )
 
 
 def set_workflow(conn: Connection, link: RunKey, workflow: RunKey) -> None:
@@ -165,10 +168,8 @@ def follow(conn: Connection, link: Link, request: Request) -> Progress:
     if row is None:
         workflow, is_starter = _start(conn, link, request)
     else:
-        workflow, is_starter = (
-            lookup.newest_successor(conn, key_of(row.job_id, row.scheduled_at)),
-            bool(row.parent_run),
-        )
+        workflow = lookup.newest_successor(conn, key_of(row.job_id, row.scheduled_at))
+        is_starter = bool(row.parent_run)
         if row.link_at < link.key.scheduled_at:
             workflow, is_starter = _repair(conn, link, request, workflow, is_starter)
     is_given_up = _pass_on(conn, workflow, request, is_starter)
@@ -190,7 +191,8 @@ def follow(conn: Connection, link: Link, request: Request) -> Progress:
 
 def _start(conn: Connection, link: Link, request: Request) -> tuple[RunKey, bool]:
     """Return the workflow's run, and whether it is a new one."""
-    start, name = request.start, str(request.start.id)
+    start = request.start
+    name = str(request.start.id)
     policy = starting.IdPolicy(
         if_running=start.if_running, if_ended=start.if_ended, request_key=request.origin
     )

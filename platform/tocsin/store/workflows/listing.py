@@ -165,13 +165,21 @@ class _Search:
     """Search for the workflows of one filter in one shard."""
 
     def __init__(self, conn: Connection, conditions: WorkflowFilter, served: stuck.ServedQueues) -> None:
-        self._conn, self._conditions = driver(conn), conditions
+        self._conn = driver(conn)
+        self._conditions = conditions
         search = conditions.search and "%" + re.sub(r"([\\%_])", r"\\\1", conditions.search) + "%"
         self._arguments: dict[str, Any] = {
-            "namespace": conditions.namespace, "function": conditions.workflow, "search": search,
-            "start": conditions.start, "end": conditions.end, "labels": json.dumps(conditions.labels),
-            "served": served, "own_job": None, "release": conditions.release, "is_paused": conditions.is_paused,
-        }  # fmt: skip
+            "namespace": conditions.namespace,
+            "function": conditions.workflow,
+            "search": search,
+            "start": conditions.start,
+            "end": conditions.end,
+            "labels": json.dumps(conditions.labels),
+            "served": served,
+            "own_job": None,
+            "release": conditions.release,
+            "is_paused": conditions.is_paused,
+        }
         read_by_index(conn)
         self._few: list[Position] | None = None  # all candidates, newest first
         if conditions.parent is not None:
@@ -192,7 +200,8 @@ class _Search:
             yield from self._read(self._conditions, positions, sql.ROWS)
             if len(positions) < size:
                 return
-            before, size = positions[-1], min(4 * size, MAX_CHUNK)
+            before = positions[-1]
+            size = min(4 * size, MAX_CHUNK)
 
     def count(self, conditions: WorkflowFilter, limit: int) -> tuple[int, bool]:
         """Return the number of matches among `limit` workflows of all teams, and whether there are no others."""

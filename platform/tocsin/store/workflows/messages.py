@@ -36,7 +36,8 @@ from tocsin.workflows.requests import update_ids
 from tocsin.workflows.values.exact_json import from_text, with_text
 
 _SEND = text("SELECT tell_workflow(:part, :job, :scheduled_at, :kind, :item, CAST(:data AS jsonb))")
-_PAUSE, _RESUME = text(PAUSE), text(RESUME)
+_PAUSE = text(PAUSE)
+_RESUME = text(RESUME)
 _IS_CLOSING = text(f"SELECT {sql.is_closing(':part', ':job', ':scheduled_at')}")
 # Index: runs_pkey, triggers_job. Finds a workflow whose start waits for a permit, other runs or its delay.
 _IS_WAITING = text("""

@@ -125,7 +125,8 @@ def arguments_of(task: dict[str, Any], patches: Sequence[dict[str, Any]] | None)
 
 def _routed(kind: NeedKind, releases: Releases, *row: Any) -> Iterator[Need]:
     function, pool, team, task, patches, count, example = row
-    work, values = Work(function, pool, team), arguments_of(task, patches and json.loads(patches))
+    work = Work(function, pool, team)
+    values = arguments_of(task, patches and json.loads(patches))
     for release in releases.needed_by(work, values):
         if (current := releases.related(release)[0]) is release:
             continue

@@ -70,7 +70,9 @@ _Previews = dict[RunKey, tuple[_Workflow, Preview]]
 
 def read(shards: ShardMap, key: RunKey, *, repeats_failed: bool) -> Plan:
     """Return the plan. It has the failed calls with `repeats_failed`, and if the repair would repeat no call."""
-    plan, waiting, visited = Plan(), [_Workflow(key)], set[RunKey]()
+    plan = Plan()
+    waiting = [_Workflow(key)]
+    visited = set[RunKey]()
     previews: _Previews = {}
     while waiting:
         waiting.sort(key=lambda workflow: workflow.is_continued)

@@ -320,7 +320,8 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
                 call["at"] = request.call["at"] if request else event.at.isoformat()
                 requests[event.seq] = _Request(call, request.step if request else n, own_id)
             elif request and event.kind is Kind.DROPPED and not event.data.get("unlessStarted"):
-                request.dropped, request.is_stopped = n, "waits" in event.data
+                request.dropped = n
+                request.is_stopped = "waits" in event.data
             elif request and event.kind in ENDS_OF_REQUESTS.values() and event.data.get("reason") in _STOPS:
                 request.refused = n
                 request.call |= {"withheld": ""} if event.data["reason"] in REFUSALS else {}
@@ -366,7 +367,8 @@ def _correctable_steps(requests: dict[int, _Request], causes: _Causes) -> list[i
     """
     if not (causes.raised or causes.withheld):
         return []
-    seqs, earliest = causes.failed | causes.handled, min(causes.raised | causes.withheld)
+    seqs = causes.failed | causes.handled
+    earliest = min(causes.raised | causes.withheld)
     names = {requests[seq].call["name"] for seq in seqs}
     return [
         request.step
@@ -441,7 +443,8 @@ def _add_outcomes(
         row.seq: row for row in conn.execute(statement, key_parameters(own_run(key, 0)) | {"seqs": open_seqs})
     }
     for seq in open_seqs:
-        request, row = requests[seq], rows.get(seq)
+        request = requests[seq]
+        row = rows.get(seq)
         if not request.call.get("awaited", True):
             continue
         recorded = outcome_of(request.call)

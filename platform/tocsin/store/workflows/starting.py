@@ -69,7 +69,8 @@ def start(
     except NotFoundError:
         jobs.create(conn, doc, namespace, "started")
         return _start_run(conn, ref, doc, delay, start_key), None
-    is_workflow, last = "workflow" in job.document["task"], _current_run(conn, job.job_id)
+    is_workflow = "workflow" in job.document["task"]
+    last = _current_run(conn, job.job_id)
     if is_workflow and last and last[1] not in FINAL and id_policy.if_running == "use":
         return last[0], job.document["task"]["workflow"]["name"]
     # An edit by the previous release leaves the job marked as started.

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection
 
 STREAM_ATTEMPT = -1
-PAGE_CHUNKS, PAGE_BYTES = 500, 1024 * 1024
+PAGE_CHUNKS = 500
+PAGE_BYTES = 1024 * 1024
 _SEARCHED_CHUNKS = 10_000  # newest ones, in which a repeated write looks for its chunk
 
 _KEYS = "%(partitions)s::int2[], %(jobs)s::uuid[], %(scheduled_times)s::timestamptz[]"

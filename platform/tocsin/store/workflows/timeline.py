@@ -172,10 +172,18 @@ class Timeline:
 def read(conn: Connection, key: RunKey, chosen: SpanFilter, *, after: int, limit: int) -> Timeline:
     """Return the timeline with the spans that start after event number `after`, in order."""
     parameters = {
-        "partition": key.partition, "job": key.job_id, "at": key.scheduled_at, "own_job": own_run(key, 0).job_id,
-        "status": chosen.status, "name": chosen.name, "from": chosen.start, "to": chosen.end, "fold": chosen.fold,
-        "after": after, "limit": limit,
-    }  # fmt: skip
+        "partition": key.partition,
+        "job": key.job_id,
+        "at": key.scheduled_at,
+        "own_job": own_run(key, 0).job_id,
+        "status": chosen.status,
+        "name": chosen.name,
+        "from": chosen.start,
+        "to": chosen.end,
+        "fold": chosen.fold,
+        "after": after,
+        "limit": limit,
+    }
     row = conn.execute(text(Days.with_children([key]).bind(_READ)), parameters).one()
     parts = [(0, 0)] * PARTS
     for part in row.parts or ():
@@ -207,7 +215,8 @@ def finished_work(conn: Connection, namespace: str, keys: Sequence[RunKey]) -> t
         rows = conn.execute(text(Days.of_keys(group).bind(_FINISHED)), parameters)
         return [(group[row.n - 1], row) for row in rows if row.is_repeatable]
 
-    workflow_count, counts = None, Counter[str]()
+    workflow_count = None
+    counts = Counter[str]()
     while keys:
         workflows = read_in_groups(driver(conn), keys, lambda key: key, read_group)
         workflow_count = workflow_count or len(workflows)

@@ -172,7 +172,8 @@ class Wait:
         if self._is_delayed:
             return "the end of its delay"
         if self.pending:
-            first, more_count = self.pending[0], self.pending_count - 1
+            first = self.pending[0]
+            more_count = self.pending_count - 1
             kind = "child" if first.task_kind == "workflow" else "activity"
             attempt = f" (attempt {first.failures + 1})" if first.failures else ""
             return f"{kind} {first.name}{attempt}" + (f" and {more_count:,} more" if more_count else "")
@@ -242,7 +243,8 @@ def of(
             "limit": limit,
             "window": window,
         }
-        days, pending = Days.with_children(group), defaultdict(list)
+        days = Days.with_children(group)
+        pending = defaultdict(list)
         for row in named_rows(driver(conn), days.bind(_PENDING), arguments):
             pending[row.n].append(row)
         rows = named_rows(driver(conn), days.bind(_WORKFLOWS), arguments)

@@ -37,7 +37,8 @@ ITEMS = 1000  # most items of a workflow's inbox that one workflow task reads
 INBOX_BYTES = 64 * 1024 * 1024
 _MORE = frozenset({Kind.DROPPED, Kind.LABELLED})  # events that change more than the history
 MESSAGE_DELAY = timedelta(seconds=2)  # longest wait of a sender for a workflow that is about to end
-ROW_SECONDS, BYTE_SECONDS = 0.002, 1e-6
+ROW_SECONDS = 0.002
+BYTE_SECONDS = 1e-6
 PAGE_EVENTS, PAGE_BYTES = 2000, 1024 * 1024  # of a history in one statement; the bytes are compressed ones
 
 
@@ -211,7 +212,8 @@ async def read(
             await conn.execute(days.bind(sql.HISTORY), arguments)
         ).fetchall():
             page = pages[n - 1]
-            page.first, page.has_more = page.first or number, has_more
+            page.first = page.first or number
+            page.has_more = has_more
             page.is_incomplete |= data is None
             page.history.append(Event(kind=Kind(kind), at=at, data=from_json(from_text(data or {}))))
     for n, is_left, kind, item, at, data, retry_policy, cause, *run in await (
@@ -239,9 +241,11 @@ def outcome_of(
     """Return the outcome of an activity or a child workflow as stored in the history."""
     text = _decode(output, output_type or "") if output else "null"
     try:
-        value, is_json = decode_json(text.removeprefix("\ufeff")), True
+        value = decode_json(text.removeprefix("\ufeff"))
+        is_json = True
     except (ValueError, RecursionError):
-        value, is_json = text, False
+        value = text
+        is_json = False
     if status == "succeeded":
         return {"result": value}
     has_details = output and is_json and (output_type or "").partition(";")[0].strip() == "application/json"
@@ -297,7 +301,8 @@ async def is_needed(
         cursor = await conn.execute(sql.RUN_STATE, (key.partition, key.job_id, key.scheduled_at))
         return await cursor.fetchone()
 
-    is_local, ancestor = False, workflow
+    is_local = False
+    ancestor = workflow
     while True:
         if (state := await state_of(ancestor)) is None:
             raise ShardUnavailableError(f"partition {workflow.partition} is being moved")

@@ -56,7 +56,8 @@ class CanvasExecution:
     def __init__(self, options: ActivityOptions) -> None:
         if "max_attempts" not in options.retry_policy.model_fields_set:
             options = options.model_copy(update={"non_retryable": (*options.non_retryable, RETRIES_EXCEEDED)})
-        self._workflow, self._options = current("workflow.task"), options
+        self._workflow = current("workflow.task")
+        self._options = options
         self._steps: deque[asyncio.Task[None]] = deque()
         self._chords: dict[str, _Chord] = defaultdict(_Chord)
         self._results: dict[str, Payload] = {}

@@ -133,7 +133,8 @@ def _node(signature: Signature, inherited: Mapping[str, Any], errbacks: Sequence
 
 
 def _call(signature: Signature, options: dict[str, Any]) -> Call:
-    countdown, eta = float(options.pop("countdown", 0)), options.pop("eta", None)
+    countdown = float(options.pop("countdown", 0))
+    eta = options.pop("eta", None)
     links, errbacks = (_as_list(options.pop(name, None)) for name in ("link", "link_error"))
     return Call(
         name=signature["task"],

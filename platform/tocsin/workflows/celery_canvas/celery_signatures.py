@@ -71,7 +71,8 @@ def _has_routes(app: Any, document: Any) -> bool:
         return any(_has_routes(app, item) for item in document)
     if not isinstance(document, dict):
         return False
-    name, options = document.get("task"), document.get("options")
+    name = document.get("task")
+    options = document.get("options")
     if isinstance(options, dict) and "queue" in options:
         return False
     if not isinstance(name, str) or name.startswith("celery."):

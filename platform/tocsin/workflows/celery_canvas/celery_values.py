@@ -15,8 +15,10 @@ from typing import Any
 
 # Marks these values in the result of a canvas, because another workflow may return `__type__` as its own data.
 RESULT_TAG = "tocsin/celery"
-_KEYS, _FLOAT = ("__type__", "__value__"), "tocsin.float"
-_JSON, _SERIALIZED = "application/json", "tocsin.serialized"
+_KEYS = ("__type__", "__value__")
+_FLOAT = "tocsin.float"
+_JSON = "application/json"
+_SERIALIZED = "tocsin.serialized"
 
 
 def encode(value: Any) -> Any:
@@ -35,11 +37,13 @@ def check_signature(signature: Any) -> None:
 
 def encode_signature(signature: Any) -> Any:
     """Return a canvas as JSON. Raises TypeError, also for an argument that only its task's serializer keeps."""
-    document, pending = encode(signature), [signature]
+    document = encode(signature)
+    pending = [signature]
     app = getattr(signature, "app", None)
     while app is not None and pending:
         part = pending.pop()
-        options, kwargs = part.get("options") or {}, part.get("kwargs") or {}
+        options = part.get("options") or {}
+        kwargs = part.get("kwargs") or {}
         nested = [options.get("link"), options.get("link_error")]
         default = getattr(app.tasks.get(part["task"]), "serializer", app.conf.task_serializer)
         if part.get("subtask_type"):

@@ -43,7 +43,9 @@ class _PlanExecution:
     """Execution of a plan. With `needs_app`, only a process with the Celery app sends a task without a queue."""
 
     def __init__(self, options: ActivityOptions, *, needs_app: bool) -> None:
-        self._workflow, self._options, self._needs_app = current("workflow.task"), options, needs_app
+        self._workflow = current("workflow.task")
+        self._options = options
+        self._needs_app = needs_app
         self._callbacks: list[asyncio.Task[None]] = []
 
     async def run(self, root: Node) -> Any:
@@ -126,9 +128,12 @@ class _PlanExecution:
         if not call.errbacks:
             return
         request = {
-            "id": report.get("id") or call.options.get("task_id"), "task": call.name,
-            "args": call.task(previous)["args"], "kwargs": dict(call.kwargs), "errbacks": list(call.errbacks),
-        }  # fmt: skip
+            "id": report.get("id") or call.options.get("task_id"),
+            "task": call.name,
+            "args": call.task(previous)["args"],
+            "kwargs": dict(call.kwargs),
+            "errbacks": list(call.errbacks),
+        }
         routing = {"route_name": call.name} | {
             name: call.options[name] for name in _ROUTING if name in call.options
         }

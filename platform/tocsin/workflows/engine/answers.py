@@ -95,7 +95,8 @@ class Answers:
 class Replay(Answers):
     """Replay of a history. `open_after` is the number of decisions after the last input, if more may follow."""
 
-    is_live, is_replay = False, True
+    is_live = False
+    is_replay = True
     open_after: int | None = None
 
     def repeats(self, decisions: int) -> bool:

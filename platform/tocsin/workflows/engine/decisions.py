@@ -110,7 +110,8 @@ class Decisions(ABC):
     """Decisions of the workflow that is the run `run_id`."""
 
     def __init__(self, workflow: Workflow[..., Any], run_id: str) -> None:
-        self.workflow, self.run_id = workflow, run_id
+        self.workflow = workflow
+        self.run_id = run_id
         self.workflow_id = run_id
         self.origin = ""  # see `identity`; empty in tests, whose keys are run IDs
         self.context: dict[str, str] = {}
@@ -119,10 +120,12 @@ class Decisions(ABC):
         self.events = 0  # number of the last event in the history
         # Value of `events` at the last input; see `Rules.counts_events_by_chapter`.
         self.events_seen = 0
-        self.chapter, self.rules = 1, CURRENT_RULES
+        self.chapter = 1
+        self.rules = CURRENT_RULES
         self.deadline: datetime | None = None  # the worker ends the workflow at this time
         self.ended = False
-        self._answers, self._record = LIVE, Record()
+        self._answers = LIVE
+        self._record = Record()
         self._decided: deque[Event] = deque()  # neither stored nor compared yet
         self._seq = 0
         self._input_number = 0  # of the last input
@@ -149,7 +152,8 @@ class Decisions(ABC):
         self._stopping: dict[int, dict[int, StoppableFuture]] = defaultdict(dict)
         self._jumps: list[dict[str, Any]] = []  # of this step
         self._before_jump: tuple[float, str] | None = None
-        self._seq_before_step, self._checks = self._seq, 0
+        self._seq_before_step = self._seq
+        self._checks = 0
         self._is_volatile = False
         self.is_large = False  # the last input had `long`
         self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
@@ -264,7 +268,8 @@ class Decisions(ABC):
     @contextmanager
     def looking(self, kind: ReadOnly) -> Iterator[None]:
         """Make the code inside read-only, and restore the random number generator afterwards."""
-        before, self._read_only = self._read_only, kind
+        before = self._read_only
+        self._read_only = kind
         state = self._random.getstate() if self._random is not None else None
         try:
             yield
@@ -378,7 +383,8 @@ class Decisions(ABC):
         self, request: Activity[..., Any], values: data.Arguments, payload: Payload | None = None
     ) -> asyncio.Future[Any]:
         """Request an activity. `payload` is that of its arguments."""
-        options, definition = request.options, activities.get(request.name)
+        options = request.options
+        definition = activities.get(request.name)
         # The worker then finds the options itself.
         is_registered = definition is not None and definition.options is options
         changed_options = {} if is_registered else options.model_dump(mode="json", exclude_unset=True)
@@ -623,11 +629,9 @@ class Decisions(ABC):
 
     def _raise_in(self, pending: Pending, failure: Outcome) -> None:
         """Pass the failure of an activity or child to the code that awaits it."""
-        reason, text, details = (
-            failure.get("reason", ""),
-            failure["error"],
-            data.fresh(failure.get("details")),
-        )
+        reason = failure.get("reason", "")
+        text = failure["error"]
+        details = data.fresh(failure.get("details"))
         error: Exception
         if reason in REFUSALS:  # not an ActivityError, which the code may answer with a fallback
             error = RepeatError(text)
@@ -652,7 +656,8 @@ class Decisions(ABC):
         """Request a timer."""
         if when >= _NEVER:
             return
-        fires_at, now = from_micros(round(when * 1_000_000)), self.now
+        fires_at = from_micros(round(when * 1_000_000))
+        now = self.now
         self._answers.timer(fires_at.isoformat(), self._seq + 1)
         seq = self.decide(Kind.TIMER_WANTED, fireAt=fires_at.isoformat()).seq
         self._timers.add(seq, fires_at, fires_at - now, handle)
@@ -755,7 +760,8 @@ class Decisions(ABC):
 
     def take_emitted(self) -> list[tuple[int, Any]]:
         """Remove and return the new items of the stream."""
-        emitted, self._emitted = self._emitted, []
+        emitted = self._emitted
+        self._emitted = []
         return emitted
 
     def until(self, condition: Callable[[], object]) -> asyncio.Future[Any]:

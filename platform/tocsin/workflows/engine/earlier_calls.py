@@ -33,7 +33,8 @@ from tocsin.workflows.values.added_fields import RecordClasses
 Call = dict[str, Any]
 OUTCOME = ("result", "error", "reason", "details", "type", "repeatable")
 # Values of `mayRepeat`: the operator has named the function, or has asked for the failed calls.
-ALWAYS, IF_REPEATABLE = "always", "if_repeatable"
+ALWAYS = "always"
+IF_REPEATABLE = "if_repeatable"
 # These pass the outcomes of a canvas's tasks on, so new outcomes must run them again. The tasks are guarded.
 _CANVAS_STEPS = (CHORD_TASK, FAILURE_TASK)
 
@@ -92,7 +93,8 @@ class EarlierCalls:
     """Calls of the repaired run that the code has not requested again."""
 
     def __init__(self, calls: Iterable[Call], classes: RecordClasses, readings: Readings) -> None:
-        self._classes, self._readings = classes, readings
+        self._classes = classes
+        self._readings = readings
         self._calls: dict[str, Call] = {}  # by `runId`, like the inner dicts below
         self._by_function: dict[str, dict[str, Call]] = defaultdict(dict)
         self._by_signature: dict[str, deque[Call]] = defaultdict(deque)

@@ -165,7 +165,8 @@ class Execution(Decisions):
         `cancelled` has the times at which the last timers were cancelled, which the history does not record.
         """
         cancelled = {"cancelled": dict(self._timers.cancelled)} if self._timers.cancelled else {}
-        mailbox, unhandled = self.mailbox, self.mailbox.unhandled_names
+        mailbox = self.mailbox
+        unhandled = self.mailbox.unhandled_names
         if self.ended:
             names = [name for name in unhandled if name not in mailbox.signals][:MAX_STORED_NAMES]
             return {"unhandled": names, **cancelled} if names else cancelled
@@ -212,12 +213,14 @@ class Execution(Decisions):
         A history does not always show whether a signal that waited for its function was delivered. If a replay that
         postpones such signals does not fit, the next ones deliver them, one more name each time.
         """
-        events, is_new = list(history), self._main is None
+        events = list(history)
+        is_new = self._main is None
         delivered, repeated = messages.delivery_by_name(events)
         if repeated & self.mailbox.delivered_names:
             raise self._differs("a repeated signal", None)
         position = (self.events, self.began, self.began_before, self.workflow_id, self.origin)
-        candidates, errors = [self.mailbox.delivered_names | delivered], list[DeterminismError]()
+        candidates = [self.mailbox.delivered_names | delivered]
+        errors = list[DeterminismError]()
         keeps_history = self._history is not None or any(event.kind is Kind.RESET for event in events)
         for names in islice(candidates, _MAX_REPLAYS if is_new else 1):
             if errors:
@@ -240,7 +243,8 @@ class Execution(Decisions):
         self._remember(events)
         last = max((place for place, event in enumerate(events) if event.kind in INPUTS), default=0)
         open_end = open_end or bool(events and events[-1].data.get("more"))
-        chapter, rules = self.chapter, self.rules
+        chapter = self.chapter
+        rules = self.rules
         self._answers = replay = Replay()
         try:
             for place, event in enumerate(events):
@@ -267,11 +271,14 @@ class Execution(Decisions):
 
     def _remember(self, events: Sequence[Event]) -> None:
         """Keep the recorded answers and refusals that the code needs instead of new ones."""
-        chapter, input_number, decision_count = self.chapter, self.events + 1, 0
+        chapter = self.chapter
+        input_number = self.events + 1
+        decision_count = 0
         self._record.add(events, input_number, chapter)
         for number, event in enumerate(events, start=input_number):
             if event.kind in INPUTS or number == input_number:
-                input_number, decision_count = number, 0
+                input_number = number
+                decision_count = 0
             elif event.kind is not Kind.PATCHED:
                 decision_count += 1
             match event.kind:
@@ -321,7 +328,8 @@ class Execution(Decisions):
 
     def _pass_joined(self, waiting: Sequence[Event]) -> list[Event]:
         """Pass messages so that all their functions begin before other code continues."""
-        waiting, events = [event for event in waiting if self._changes_something(event)], []
+        waiting = [event for event in waiting if self._changes_something(event)]
+        events = []
         for event in waiting:
             if not self.ended:
                 events += self._step(event, is_joined=event is not waiting[-1])
@@ -367,7 +375,8 @@ class Execution(Decisions):
         """End the requests that repeat earlier calls with the outcomes of those."""
         events: list[Event] = []
         while self._outcomes and not self.ended:
-            outcomes, self._outcomes = self._outcomes, {}
+            outcomes = self._outcomes
+            self._outcomes = {}
             for seq, outcome in outcomes.items():
                 if self.ended:
                     self._outcomes[seq] = outcome
@@ -440,7 +449,8 @@ class Execution(Decisions):
         )
         self.earlier_calls = progress.calls
         self.mailbox.refusals |= {refusal["id"]: refusal for refusal in script["refusals"]}
-        events, steps = self._take_decided(), deque(script["steps"])
+        events = self._take_decided()
+        steps = deque(script["steps"])
         while not self.ended:
             if self.events + 1 == precedes:
                 precedes = 0
@@ -569,7 +579,8 @@ class Execution(Decisions):
 
     def _input_of(self, step: dict[str, Any], script: Script) -> Event | None:
         """Return the input of a step with the numbers of the new history; None if the code does not wait for it."""
-        kind, fields = Kind(step["kind"]), from_json(dict(step["data"]))
+        kind = Kind(step["kind"])
+        fields = from_json(dict(step["data"]))
         if "seq" in fields:
             seq = fields["seq"] = script.new_seq(fields["seq"])
             if seq not in (self._timers if kind is Kind.TIMER_FIRED else self._pending):
@@ -621,7 +632,8 @@ class Execution(Decisions):
         self.events_seen = self.chapter_events if self.rules.counts_events_by_chapter else self.events
         self.loop.now, self.run_id = self._before_jump or (self.loop.now, self.run_id)
         self.loop.now = max(self.loop.now, to_micros(event.at) / 1_000_000)
-        self._before_jump, self._is_volatile = None, False
+        self._before_jump = None
+        self._is_volatile = False
         self.loop.causes.step += 1
         self.is_large, self._input_number = "long" in event.data, self.events
         self.earlier_calls.just_ended = None
@@ -681,10 +693,12 @@ class Execution(Decisions):
 
     def _log_failed_tasks(self) -> None:
         """Log the exceptions of tasks that no code has awaited in this step; it may never do so."""
-        tasks, self._failed_tasks = self._failed_tasks, []
+        tasks = self._failed_tasks
+        self._failed_tasks = []
         for task in tasks:
             if task._log_traceback and (error := task._exception) is not None and self.must_log(error):
-                name, run_id = self.workflow.name, self.own_run_id
+                name = self.workflow.name
+                run_id = self.own_run_id
                 log.error("background_task_failed workflow=%s run_id=%s", name, run_id, exc_info=error)
 
     def _meet_condition(self) -> bool:
@@ -706,7 +720,8 @@ class Execution(Decisions):
     def _begin(self, first: Continued) -> None:
         """Start a chapter with the data of its first event."""
         if self._main is not None:
-            previous_loop, self._pending = self.loop, {}
+            previous_loop = self.loop
+            self._pending = {}
             previous_loop.close()
             self._clear(previous_loop.now)
             self.mailbox.clear()
@@ -774,7 +789,8 @@ class Execution(Decisions):
         """Pass a cancellation request to the code, after its start."""
         if self._cancel_next is None or self._main is None or self.is_finishing:
             return False
-        self._cancelled, self._cancel_next = self._cancel_next, None
+        self._cancelled = self._cancel_next
+        self._cancel_next = None
         return self._main.cancel(self._cancelled)
 
     # End of a chapter. `continued` is its last decision.
@@ -825,10 +841,18 @@ class Execution(Decisions):
             "deadline": self.deadline and self.deadline.isoformat(),
         }
         continued = self.decide(
-            Kind.CONTINUED, name=self.workflow.name, **values, chapter=self.chapter + 1, after=self._seq,
-            seed=self._seed, run=self.run_id, **messages.listed(waiting), rules=CURRENT_RULES.number, python=PYTHON,
+            Kind.CONTINUED,
+            name=self.workflow.name,
+            **values,
+            chapter=self.chapter + 1,
+            after=self._seq,
+            seed=self._seed,
+            run=self.run_id,
+            **messages.listed(waiting),
+            rules=CURRENT_RULES.number,
+            python=PYTHON,
             **{name: value for name, value in optional_fields.items() if value},
-        )  # fmt: skip
+        )
         if self.find_successor and self._answers.is_live:
             self.successor = self.find_successor(values)
         if self.has_left:
@@ -875,8 +899,10 @@ class Execution(Decisions):
             self._decided.popleft()  # releases before 0.4.0 have left this update unanswered
         decision = self._decided.popleft() if self._decided else None
         if decision is None or (decision.kind, decision.seq, decision.data.get("name")) != (
-            recorded.kind, recorded.seq, recorded.data.get("name"),
-        ):  # fmt: skip
+            recorded.kind,
+            recorded.seq,
+            recorded.data.get("name"),
+        ):
             raise self._differs(str(recorded), decision)
         if rules.compares_values and "recordArgs" not in recorded.data and "recordArgs" not in decision.data:
             for name in _VALUES:
@@ -946,5 +972,6 @@ class _Code(Wrapper):
 
     def throw(self, *error: Any) -> Any:
         if self.leaves_with is not None:
-            error, self.leaves_with = (self.leaves_with,), None
+            error = (self.leaves_with,)
+            self.leaves_with = None
         return super().throw(*error)

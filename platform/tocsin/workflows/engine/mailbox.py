@@ -150,7 +150,8 @@ class Mailbox:
 
     def receive(self, event: Event) -> None:
         """Start the function of a message, refuse the message, or let it wait."""
-        message, refusal = event.data, self._signal_refusals.pop(self._owner.events, None)
+        message = event.data
+        refusal = self._signal_refusals.pop(self._owner.events, None)
         # After a signal that had no function, the refusal may be that of an earlier one.
         if (
             refusal
@@ -169,7 +170,9 @@ class Mailbox:
             self._needs_search = True
         if not (self._needs_search and (owner := self._owner).rules.keeps_message_order):
             return False
-        waiting, self._waiting, self._needs_search = self._waiting, deque(), False
+        waiting = self._waiting
+        self._waiting = deque()
+        self._needs_search = False
         while waiting and not (owner.ended or self._needs_search):
             self._deliver(*waiting.popleft())
             owner.loop.run()
@@ -186,7 +189,8 @@ class Mailbox:
         return bool(updates)
 
     def _deliver(self, kind: Kind, message: EventData) -> None:
-        owner, name = self._owner, message["name"]
+        owner = self._owner
+        name = message["name"]
         if kind is Kind.UPDATE:
             self._update_ids.add(message["id"])
             self._update(message)
@@ -201,7 +205,9 @@ class Mailbox:
 
     def _take_waiting(self, kind: Kind, name: str | None = None) -> list[EventData]:
         """Remove and return the waiting messages of this kind, and of this name if one is given."""
-        waiting, self._waiting, matches = self._waiting, deque(), []
+        waiting = self._waiting
+        self._waiting = deque()
+        matches = []
         for message in waiting:
             if message[0] is kind and name in (None, message[1]["name"]):
                 matches.append(message[1])
@@ -261,7 +267,8 @@ class Mailbox:
 
     def _call(self, function: Function, signal: EventData) -> Coroutine[Any, Any, Any] | None:
         """Call the function of a signal; return the coroutine of an async one. Refuse invalid arguments."""
-        owner, name = self._owner, signal["name"]
+        owner = self._owner
+        name = signal["name"]
         recorded = self._refused_calls.get(owner.position) if owner.is_replaying else None
         if recorded and (recorded["name"], recorded["digest"]) == (name, digest_of(signal)):
             owner.decide(Kind.REFUSED, name=name, error=recorded["error"], digest=recorded["digest"])
@@ -322,7 +329,8 @@ class Mailbox:
         self._search_positions.add(position)
 
     def _update(self, update: EventData) -> None:
-        handler, rules = self.updates.get(update["name"]), self._owner.rules
+        handler = self.updates.get(update["name"])
+        rules = self._owner.rules
         if "refusal" not in update and rules.lets_updates_wait and self._must_wait(handler, update):
             self._waiting.append((Kind.UPDATE, update))
         elif (error := update.get("refusal") or self._refusal(handler, update)) is not None:

@@ -22,7 +22,8 @@ _SHARED = (type, ModuleType, FunctionType, CodeType, FrameType, Logger, *_ENGINE
 def reachable_bytes(roots: Iterable[object]) -> int:
     """Return the size of these objects and of those that they refer to, without code, modules and the engine."""
     pending: deque[tuple[object, float]] = deque([(list(roots), 1.0)])
-    visited, size = set[int](), 0.0
+    visited = set[int]()
+    size = 0.0
     while pending and len(visited) < MAX_OBJECTS:
         value, weight = pending.popleft()
         if id(value) in visited or issubclass(type(value), _SHARED):

@@ -38,7 +38,8 @@ def first_event(
 
     `history` is the chapter that has failed. After a manual retry, the attempts and the timeout begin again.
     """
-    first, limits = history[0].data, new_deadline
+    first = history[0].data
+    limits = new_deadline
     if "retryAt" in history[-1].data:
         at = deadline_in(history)
         limits = {"attempt": first.get("attempt", 1) + 1} | ({"deadline": at} if at else {})

@@ -77,7 +77,8 @@ def start_forecast(copy: Copy) -> Forecast:
 
 def run_ahead(copy: Copy, history: Sequence[Event]) -> None:
     """Let the copy continue after its history, until it has made the earlier calls or cannot reach them."""
-    calls, chapter = copy.earlier_calls, copy.chapter
+    calls = copy.earlier_calls
+    chapter = copy.chapter
     results = _results_by_name(history, calls.remaining())
     copy.guard.stops.clear()
     copy.continue_in(Rehearsing())

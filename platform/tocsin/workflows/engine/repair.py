@@ -66,7 +66,8 @@ def ids_of(call: Call) -> dict[str, Any]:
 class Script(Answers):
     """Progress of a repair through the steps of its script. `seq` of the old history is called `old`."""
 
-    is_live, is_repair = False, True
+    is_live = False
+    is_repair = True
 
     def __init__(
         self, script: Mapping[str, Any], run_id: str, at: str, classes: RecordClasses, readings: Readings

@@ -109,14 +109,16 @@ class RepetitionGuard:
 
     def resolve(self, calls: EarlierCalls, rehearse: Callable[[], Forecast] | None) -> list[Event]:
         """Decide all doubts, and return the withheld requests. An ended chapter needs no rehearsal."""
-        doubts, self.doubts = self.doubts, {}
+        doubts = self.doubts
+        self.doubts = {}
         is_current = bool(self.stops)  # a stopping repair needs no further forecast
         withheld = []
         for doubt in doubts.values():
             request = doubt.request
             is_unforeseen = doubt.contested and not (self.forecast and self.forecast.covers(request))
             if rehearse and not is_current and (is_unforeseen or self._endangered(doubt, calls)):
-                self.forecast, is_current = rehearse(), True
+                self.forecast = rehearse()
+                is_current = True
             if cause := self._cause_to_withhold(doubt, calls):
                 request.data["withheld"] = cause
                 self.note_withheld(request)
@@ -129,7 +131,8 @@ class RepetitionGuard:
             return stop_of_child.cause  # a handle cannot reach a child that has not started
         if (call := self._endangered(doubt, calls)) is None:
             return None
-        new, earlier = _call_text(request), _call_text(call)
+        new = _call_text(request)
+        earlier = _call_text(call)
         return f"before {new}, which may repeat the finished call {earlier} with other arguments"
 
     def _endangered(self, doubt: Doubt, calls: EarlierCalls) -> Call | None:

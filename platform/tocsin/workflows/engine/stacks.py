@@ -14,7 +14,10 @@ from typing import Any
 
 _MAX_FRAMES = 20
 # A workflow task stores its stacks, so their size and the time to collect them are limited.
-_STORED_FRAMES, _STORED_STACKS, _EXAMINED_TASKS, _SOURCE_CHARS = 4, 4, 20, 120
+_STORED_FRAMES = 4
+_STORED_STACKS = 4
+_EXAMINED_TASKS = 20
+_SOURCE_CHARS = 120
 _LIBRARIES = (f"{PurePath(__file__).parents[1]}{os.sep}", f"{PurePath(asyncio.__file__).parent}{os.sep}")
 
 

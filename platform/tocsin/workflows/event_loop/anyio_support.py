@@ -37,7 +37,8 @@ def adapt(loop_class: type[Any]) -> type | None:
             "anyio_not_adapted: workflows cannot use the cancel scopes of this version of anyio: %s", error
         )
         return None
-    scope, names = scope_class(), ("_deliver_cancellation", "_child_scopes", "_host_task")
+    scope = scope_class()
+    names = ("_deliver_cancellation", "_child_scopes", "_host_task")
     try:
         check_library("anyio", has_private_names=all(hasattr(scope, name) for name in names))
     except LibraryError as error:

@@ -72,7 +72,8 @@ class Causes:
                 self._handling.pop(_current_task(), None)
             return None
         # Earlier entries stay: a cancellation may have interrupted the handling of another exception.
-        block, handling = _block_of(handled), self._handling.setdefault(_current_task(), {})
+        block = _block_of(handled)
+        handling = self._handling.setdefault(_current_task(), {})
         handling |= {cause: block for cause in self._behind(handled) if handling.get(cause) != "except"}
         return block
 
@@ -98,7 +99,8 @@ class Causes:
 
     def task_ended(self, task: asyncio.Task[Any], error: BaseException | None) -> None:
         """Pass the causes of a task's failure to its nearest live ancestor: tasks outlive a failed `gather`."""
-        ancestors, failures = self._ancestors.pop(hash(task), []), self._failures.pop(hash(task), set())
+        ancestors = self._ancestors.pop(hash(task), [])
+        failures = self._failures.pop(hash(task), set())
         self._created_in.pop(hash(task), None)
         handling = self._handling.pop(hash(task), {})
         if error is not None:
@@ -122,7 +124,8 @@ class Causes:
 
     def _behind(self, error: BaseException) -> set[Cause]:
         causes: set[Cause] = set()
-        errors, visited = [error], set()
+        errors = [error]
+        visited = set()
         while errors:
             error = errors.pop()
             if id(error) in visited or not isinstance(error, Exception | BaseExceptionGroup):

@@ -59,7 +59,8 @@ class Interrupted(BaseException):
 
 class _Future(asyncio.Future[Any]):
     def __init__(self, number: int, loop: WorkflowLoop) -> None:
-        self.number, self.causes = number, loop.causes
+        self.number = number
+        self.causes = loop.causes
         super().__init__(loop=loop)
 
     def __hash__(self) -> int:
@@ -76,13 +77,15 @@ class StoppableFuture(_Future):
     def __init__(self, loop: WorkflowLoop, stop: Callable[[StoppableFuture], bool] | None) -> None:
         """`stop` returns whether it will cancel the future when the work has ended; None never does."""
         super().__init__(loop.next_number(), loop)
-        self._stop, self._message = stop, None
+        self._stop = stop
+        self._message = None
         self.is_stopping = False
 
     def cancel(self, msg: Any = None) -> bool:
         """Stop the work, or else cancel the future."""
         if not (self.is_stopping or self.done()) and self._stop and self._stop(self):
-            self.is_stopping, self._message = True, msg
+            self.is_stopping = True
+            self._message = msg
             return True
         return super().cancel(msg or self._message)
 
@@ -91,7 +94,8 @@ class _Task(asyncio.Task[Any]):
     def __init__(
         self, number: int, coro: Coroutine[Any, Any, Any], loop: WorkflowLoop, **options: Any
     ) -> None:
-        self.number, self.causes = number, loop.causes
+        self.number = number
+        self.causes = loop.causes
         super().__init__(coro, loop=loop, **options)
 
     def __hash__(self) -> int:
@@ -151,7 +155,8 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
             return
         if self._cancel_rounds:
             self._ready += self._postponed
-            self._cancel_rounds, self._postponed = {}, []
+            self._cancel_rounds = {}
+            self._postponed = []
         self._as_running_loop(self._run_ready)
         if self.refusal:
             raise OutsideError(self.refusal)
@@ -181,11 +186,9 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         raise RuntimeError(f"the workflow never waits: it ran {STEPS} steps in a row")
 
     def _as_running_loop(self, work: Callable[[], None]) -> None:
-        previous_loop, hooks, gc_enabled = (
-            events._get_running_loop(),
-            sys.get_asyncgen_hooks(),
-            gc.isenabled(),
-        )
+        previous_loop = events._get_running_loop()
+        hooks = sys.get_asyncgen_hooks()
+        gc_enabled = gc.isenabled()
         # Since Python 3.14 a thread has one current task, whichever loop it belongs to.
         outer_task = previous_loop and asyncio.current_task(previous_loop)
         if outer_task:

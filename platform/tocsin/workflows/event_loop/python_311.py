@@ -64,7 +64,8 @@ def gather(*awaitables: Any, return_exceptions: bool = False) -> Any:
     gathered: Any = _gather(*awaitables, return_exceptions=return_exceptions)
     if not (awaitables and gathered.done() and _applies()):
         return gathered
-    loop, error = gathered.get_loop(), gathered.exception()
+    loop = gathered.get_loop()
+    error = gathered.exception()
     delayed = type(gathered)([], loop=loop)
     loop.call_soon(
         partial(delayed.set_exception, error) if error else partial(delayed.set_result, gathered.result())

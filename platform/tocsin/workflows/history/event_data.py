@@ -97,11 +97,17 @@ class Message(Arguments, Input, total=False):
 Reset = TypedDict(
     "Reset",
     {
-        "from": str, "to": str, "event": int, "deadline": str | None, "calls": list[Json], "timers": Json,
-        "repeat": list[int], "open": bool,
+        "from": str,
+        "to": str,
+        "event": int,
+        "deadline": str | None,
+        "calls": list[Json],
+        "timers": Json,
+        "repeat": list[int],
+        "open": bool,
     },
     total=False,
-)  # fmt: skip
+)
 
 
 class Request(Arguments, Decision, total=False):

@@ -20,7 +20,10 @@ class Rules:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        since_2, since_3, since_4, since_5 = number >= 2, number >= 3, number >= 4, number >= 5
+        since_2 = number >= 2
+        since_3 = number >= 3
+        since_4 = number >= 4
+        since_5 = number >= 5
 
         self.compares_values = since_2  # a replay compares only kind, number and name of a decision
         self.records_defaults = since_2  # a replay computes the defaults of arguments again

@@ -7,7 +7,8 @@ from tocsin.errors import InvalidError, Problem
 
 def reused(update_id: str, earlier_name: str) -> InvalidError:
     """Return the error for the ID of an update with another name."""
-    detail, fix = f"the ID {update_id} belongs to the update {earlier_name}", "give each update its own ID"
+    detail = f"the ID {update_id} belongs to the update {earlier_name}"
+    fix = "give each update its own ID"
     return InvalidError([Problem(pointer="#", code="update_id_reused", detail=detail, fix=fix)])
 
 

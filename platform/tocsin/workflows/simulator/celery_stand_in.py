@@ -15,7 +15,9 @@ from tocsin.workflows.errors import PermanentError
 
 def execute(step: dict[str, Any], stand_in: Callable[..., Any] | None) -> Any:
     """Return the recording of a step, or raise the exception of its task."""
-    celery, recording, steps = import_module("celery"), _hook("recording"), _hook("steps")
+    celery = import_module("celery")
+    recording = _hook("recording")
+    steps = _hook("steps")
     app = recording.recorded_apps.get(step["app"] or "") or celery.current_app
     if step["name"] == APPLY_TASK:
         return recording.record(app.signature(celery_values.decode(json.loads(step["signature"]))))
@@ -90,10 +92,14 @@ def _replaced_task(
     headers = envelope["headers"]
     time_limit, soft_time_limit = headers["timelimit"]
     fields = {
-        "name": step["name"], "queue": envelope["routing_key"], "priority": envelope.get("priority"),
-        "headers": headers, "expiresSec": step.get("expiresSec"), "timeLimitSec": time_limit,
+        "name": step["name"],
+        "queue": envelope["routing_key"],
+        "priority": envelope.get("priority"),
+        "headers": headers,
+        "expiresSec": step.get("expiresSec"),
+        "timeLimitSec": time_limit,
         "softTimeLimitSec": soft_time_limit,
-    }  # fmt: skip
+    }
 
     def run(*args: Any, **kwargs: Any) -> Any:
         set_fields = {name: value for name, value in fields.items() if value is not None}

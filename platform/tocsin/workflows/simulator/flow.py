@@ -76,7 +76,8 @@ class Flow(Generic[R]):
     ) -> None:
         """`values` are the arguments, and may have the `workflowId` and the `context` of the start."""
         self.now = self._began = now
-        self._workflow, self._simulation = workflow, Simulation(now, stand_ins, order)
+        self._workflow = workflow
+        self._simulation = Simulation(now, stand_ins, order)
         options = workflow.options.model_copy(
             update={"context": values.get("context") or workflow.options.context}
         )

@@ -122,7 +122,8 @@ class SimulatedRun:
         return events
 
     def _end_attempt(self, now: datetime) -> None:
-        end, policy = self.history[-1], self.options.retry_policy
+        end = self.history[-1]
+        policy = self.options.retry_policy
         if policy is not None and self.options.has_attempts:
             elapsed = (now - (self.started_at or now)).total_seconds()
             self.retry_at = next_attempt.retry_time(

@@ -48,14 +48,17 @@ class Simulation:
         catalog: Catalog | None = None,
     ) -> None:
         self.catalog = catalog or Catalog()
-        self.now, self._stand_ins, self._order = now, replacements, order
+        self.now = now
+        self._stand_ins = replacements
+        self._order = order
         self.workers: list[tuple[Catalog, Host]] = []  # that the program under test has started
         self.callers = callers.Callers()
         self.runs: list[SimulatedRun] = []
         self._by_id: dict[str, SimulatedRun] = {}  # by run ID, and the newest one by workflow ID
         self._replaced: set[str] = set()  # run IDs of the children that have a stand-in
         self._failure: AssertionError | None = None  # of a message that an activity has sent
-        self._numbers, self._entry_numbers = count(1), count()
+        self._numbers = count(1)
+        self._entry_numbers = count()
         self._queue: list[tuple[datetime, int, float, int, SimulatedRun]] = []
         self._entries: dict[SimulatedRun, int] = {}  # number of the valid entry of each run in the queue
         self._permits: dict[str, set[SimulatedRun]] = defaultdict(set)  # by the key of the limit
@@ -97,7 +100,8 @@ class Simulation:
             self._step(run)
 
     def _start_child(self, parent: SimulatedRun, request: Event) -> None:
-        options, inherited = children.options_of(request.data), parent.options
+        options = children.options_of(request.data)
+        inherited = parent.options
         options = options.model_copy(
             update={
                 "context": parent.execution.context | options.context,
@@ -105,10 +109,8 @@ class Simulation:
             }
         )
         values = {name: request.data[name] for name in ("args", "kwargs")}
-        workflow, workflow_id = (
-            self.catalog.workflow(request.data["name"]),
-            children.id_of(request.data, parent.workflow_id),
-        )
+        workflow = self.catalog.workflow(request.data["name"])
+        workflow_id = children.id_of(request.data, parent.workflow_id)
         fields: dict[str, Any] = {"parent": parent, "seq": request.seq, "is_held": True}
         run_id = own_run_id(parent.run_id, request.seq)
         try:
@@ -317,17 +319,20 @@ class Simulation:
         for request in run.requested:
             if request.kind is Kind.CHILD_WANTED and not request.data["awaited"]:
                 self._execute(run, request)
-        run.requested, run.upcoming = [], []
+        run.requested = []
+        run.upcoming = []
         for seq in run.children:
             self._end_child(run, seq, PARENT_ENDED if run.end else GIVEN_UP)
         if (end := run.end) is not None:
             self._release_permit(run)
-            waiters, run.waiters = run.waiters, []
+            waiters = run.waiters
+            run.waiters = []
             for parent, seq in waiters:
                 self._arrive(parent, Kind.CHILD_ENDED, seq, outcome_of(end.data) | reason_of(end))
 
     def _drop(self, run: SimulatedRun, dropped: Event) -> None:
-        seq, waits = dropped.seq, dropped.data.get("waits")
+        seq = dropped.seq
+        waits = dropped.data.get("waits")
         run.requested = [event for event in run.requested if event.seq != seq]
         if dropped.data.get("unlessStarted"):
             if not any(event.seq == seq for event in run.upcoming):
@@ -367,7 +372,8 @@ class Simulation:
             )
             if stand_in is None and catalog.is_listed and "task" not in request.data:
                 stand_in = catalog.activity(name).function  # raises where the worker would be stuck
-            kind, context = Kind.ACTIVITY_ENDED, self._context(run, request)
+            kind = Kind.ACTIVITY_ENDED
+            context = self._context(run, request)
             with self.callers.outside():
                 took, outcome = stand_ins.execute(request.with_arguments(), stand_in, context, host)
         elif stand_in is not None and request.seq not in run.children:
@@ -386,9 +392,12 @@ class Simulation:
 
     def _context(self, run: SimulatedRun, request: Event) -> ActivityContext:
         info = ActivityInfo(
-            run_id=own_run_id(run.run_id, request.seq), attempt=1, name=request.data["name"],
-            workflow_id=run.workflow_id, context=dict(run.execution.context),
-        )  # fmt: skip
+            run_id=own_run_id(run.run_id, request.seq),
+            attempt=1,
+            name=request.data["name"],
+            workflow_id=run.workflow_id,
+            context=dict(run.execution.context),
+        )
 
         def emit(value: Any, size: int) -> None:
             run.stream.append(Emitted(self.now, value, running.get().info))

@@ -105,15 +105,18 @@ def execute(
 
     `host` is the program whose worker has the activity.
     """
-    options, total = _options(request), timedelta(0)
-    limit, step_prefix = timedelta(seconds=options.timeout_sec), f"test-{uuid4().hex}/"
+    options = _options(request)
+    total = timedelta(0)
+    limit = timedelta(seconds=options.timeout_sec)
+    step_prefix = f"test-{uuid4().hex}/"
     beats: list[Any] = [None]  # details of heartbeats
     context = replace(context, beat=lambda details: None if details is None else beats.append(details))
     for attempt in range(1, MAX_SIMULATED_ATTEMPTS + 1):
         duration = span(stand_in.takes) if isinstance(stand_in, Slow) else timedelta(0)
         failure = Failure(reason=Reason.RAISED)
         if duration > limit:
-            duration, failure = limit, Failure(reason=Reason.TIMEOUT)
+            duration = limit
+            failure = Failure(reason=Reason.TIMEOUT)
             error = {"error": "it did not return in time"}
         else:
             try:

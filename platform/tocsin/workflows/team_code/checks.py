@@ -61,17 +61,46 @@ _UNSAFE = {
     "asyncio.create_subprocess_shell": _USE_ACTIVITY,
     "anyio.run": "await it",
     **dict.fromkeys(
-        (f"anyio.{name}" for name in ("to_thread", "to_process", "to_interpreter", "from_thread", "run_process",
-                                      "open_process", "open_file", "Path", "connect_tcp", "connect_unix")),
+        (
+            f"anyio.{name}"
+            for name in (
+                "to_thread",
+                "to_process",
+                "to_interpreter",
+                "from_thread",
+                "run_process",
+                "open_process",
+                "open_file",
+                "Path",
+                "connect_tcp",
+                "connect_unix",
+            )
+        ),
         _USE_ACTIVITY,
     ),
     **dict.fromkeys(
-        ("socket", "subprocess", "threading", "multiprocessing", "concurrent.futures", "urllib.request",
-         "http.client", "shutil", "sqlite3", "tempfile", "requests", "httpx", "aiohttp", "psycopg", "sqlalchemy",
-         "redis", "boto3"),
+        (
+            "socket",
+            "subprocess",
+            "threading",
+            "multiprocessing",
+            "concurrent.futures",
+            "urllib.request",
+            "http.client",
+            "shutil",
+            "sqlite3",
+            "tempfile",
+            "requests",
+            "httpx",
+            "aiohttp",
+            "psycopg",
+            "sqlalchemy",
+            "redis",
+            "boto3",
+        ),
         _USE_ACTIVITY,
     ),
-}  # fmt: skip
+}
 # Names of implementation modules, which functions report as their own, and of the public modules.
 _ALIASES = {
     "_io": "builtins",

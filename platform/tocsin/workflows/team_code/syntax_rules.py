@@ -54,7 +54,8 @@ def _capturing_definitions(tree: ast.Module, resolve: Callable[[ast.AST], Any]) 
         decorator = resolve(node.func if isinstance(node, ast.Call) else node)
         return issubclass(type(decorator), captures.DefiningDecorator)
 
-    nodes, variables = list(ast.walk(tree)), _bindings(tree).keys()
+    nodes = list(ast.walk(tree))
+    variables = _bindings(tree).keys()
     passed = [
         node.args[0] for node in nodes if isinstance(node, ast.Call) and node.args and defines(node.func)
     ]

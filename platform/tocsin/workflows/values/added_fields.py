@@ -85,7 +85,8 @@ class RecordClasses:
         values = recorded | current
         for key in (recorded.keys() ^ current.keys()) - _TAGS:
             if key in by_name:
-                field, value = by_name[key], values[key]
+                field = by_name[key]
+                value = values[key]
                 value = value.get(VALUE, value) if isinstance(value, dict) else value
                 if not (self._is_default(field, value) or (key in current and self._is_input(field, value))):
                     return False

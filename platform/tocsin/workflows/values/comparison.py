@@ -41,10 +41,12 @@ def are_unchanged(sent: list[Any], received: list[Any], declared: Declared, is_p
         return True
     classes = dict.fromkeys(map(type, sent))
     for cls in classes:
-        before, after = sent, received
+        before = sent
+        after = received
         if len(classes) > 1:
             matches = list(map(is_, map(type, sent), repeat(cls)))
-            before, after = list(compress(sent, matches)), list(compress(received, matches))
+            before = list(compress(sent, matches))
+            after = list(compress(received, matches))
         if (shape := shape_of(declared, cls)) is None and cls in ATOMS:
             continue  # converted on purpose
         columns = _columns(before, after, shape) if shape and set(map(type, after)) == {cls} else None
@@ -75,7 +77,8 @@ def _columns(sent: list[Any], received: list[Any], shape: Shape) -> list[Columns
             or (issubclass(cls, BaseModel) and not _have_same_fields(sent, received, shape))
         ):
             return None
-        before, after = columns_of(cls, sent), columns_of(cls, received)
+        before = columns_of(cls, sent)
+        after = columns_of(cls, received)
         return [(before[name], after[name], shape.part(name)) for name in before]
     if cls is dict:
         return _dict_columns(sent, received, shape) if have_same(len) else None
@@ -112,7 +115,8 @@ def _dict_columns(sent: list[Any], received: list[Any], shape: Shape) -> list[Co
             )
             for name in names
         ]
-    keys, received_keys = _joined(sent), _joined(received)
+    keys = _joined(sent)
+    received_keys = _joined(received)
     if keys != received_keys:
         return None
     columns = [(keys, received_keys, shape.keys)]
@@ -157,7 +161,8 @@ def difference(sent: Any, received: Any, declared: Declared, is_public: bool) ->
         if name := _changed_attribute(sent, received):
             return f".{name} would not arrive, because only the value of a {type(sent).__name__} is stored"
         if zoned_times.is_time(sent):
-            sent, received = zoned_times.to_text(sent, is_public), zoned_times.to_text(received, is_public)
+            sent = zoned_times.to_text(sent, is_public)
+            received = zoned_times.to_text(received, is_public)
         return (
             None
             if is_equal(sent, received)
@@ -187,7 +192,8 @@ def _changed_attribute(sent: Any, received: Any) -> str | None:
 
 
 def _field_difference(sent: Any, received: Any, shape: Shape, is_public: bool) -> str | None:
-    fields, received_fields = fields_of(sent), fields_of(received)
+    fields = fields_of(sent)
+    received_fields = fields_of(received)
     if fields.keys() != received_fields.keys():
         return f" would not arrive with the same fields: {', '.join(sorted(fields.keys() ^ received_fields))}"
     for name, part in fields.items():

@@ -30,9 +30,11 @@ class Contents:
     def __init__(self, value: Any) -> None:
         self.by_class: dict[type, list[Any]] = {}
         self.keys: set[Any] = set()
-        level, entered = [value], set[int]()
+        level = [value]
+        entered = set[int]()
         while level:
-            groups, level = group_by_class(level), []
+            groups = group_by_class(level)
+            level = []
             for cls, group in groups.items():
                 parts = group
                 if cls not in ATOMS and _has_parts(cls):

@@ -159,7 +159,8 @@ def _refuse_changed_class(value: Any, read: Callable[[Any], Any], place: str) ->
             if isinstance(sent, dict) != isinstance(received, dict):
                 return  # converted on purpose; the rest cannot be compared
         elif not isinstance(sent, type(received)):
-            first, second = type(sent).__name__, type(received).__name__
+            first = type(sent).__name__
+            second = type(received).__name__
             raise NotJsonError(
                 f"{place} contains a {first}, which would arrive as a {second} because its fields fit both: "
                 f'give each class a field such as kind: Literal["{first.lower()}"]'
@@ -181,8 +182,11 @@ def _has_union(annotation: Any) -> bool:
 def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
     """Return the arguments with the types of the function's annotations. Raises TypeError, ValueError."""
     signature = signature_of(function)
-    args, kwargs, types = values.get("args", ()), values.get("kwargs"), signature.types
-    is_positional, names = not kwargs and len(args) == signature.plain_count, signature.parameters.parameters
+    args = values.get("args", ())
+    kwargs = values.get("kwargs")
+    types = signature.types
+    is_positional = not kwargs and len(args) == signature.plain_count
+    names = signature.parameters.parameters
     if is_positional and all(map(is_of_plain_type, map(types.get, names), args)):
         return list(args), {}
     args = fresh(args)

@@ -43,7 +43,8 @@ class Declared:
     """
 
     def __init__(self, *annotations: Any, is_validated: bool = False) -> None:
-        self._annotations, self.is_validated = annotations, is_validated
+        self._annotations = annotations
+        self.is_validated = is_validated
         self._rules = chapter_rules.get()
         self.alternatives: dict[type, list[Any]] = defaultdict(list)
         self._literals: list[Any] = []
@@ -151,7 +152,8 @@ def _cached(annotation: Any, *_cache_keys: object) -> Declared:
 
 
 def _alternatives(annotation: Any, is_validated: bool) -> Iterator[tuple[type, Any]]:
-    origin, args = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    args = get_args(annotation)
     if origin is Annotated:
         converts = not is_validated and any(map(_is_validator, args[1:]))
         yield from (
@@ -177,7 +179,8 @@ def _alternatives(annotation: Any, is_validated: bool) -> Iterator[tuple[type, A
 
 
 def _serialized(annotation: Any) -> Iterator[tuple[type, Any]]:
-    origin, args = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    args = get_args(annotation)
     if origin is Annotated and any(map(_is_serializer, args[1:])):
         classes = [cls for cls, _ in _alternatives(args[0], is_validated=True)]
         yield from ((cls, annotation) for cls in classes or [object])
@@ -305,7 +308,8 @@ def _kind(cls: type) -> Literal["record", "mapping", "set", "sequence", "scalar"
 
 def _parts(cls: type, annotation: Any) -> tuple[dict[Any, Any], Any, Any]:
     """Return the annotations of the named parts, of all other parts, and of the keys."""
-    origin, args = get_origin(annotation) or annotation, get_args(annotation)
+    origin = get_origin(annotation) or annotation
+    args = get_args(annotation)
     if hasattr(cls, "__pydantic_fields__"):
         return _hints(cls), Any, Any
     if is_record(cls) or _is_typed_dict(origin) or hasattr(cls, "_fields"):

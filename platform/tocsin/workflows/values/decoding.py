@@ -27,7 +27,8 @@ def decode(annotation: Any, value: Any) -> Any:
     if is_of_plain_type(annotation, value):
         return value
     if isinstance(value, dict) and value.keys() == {TYPED}:
-        declared, text = declared_by(annotation), str(value[TYPED])
+        declared = declared_by(annotation)
+        text = str(value[TYPED])
         has_decimals = any(part.get("type") == "decimal" for part in declared.schemas)
         value = json.loads(text, parse_float=Decimal if has_decimals else float)
         if value is None and _accepts(declared.adapter, None):

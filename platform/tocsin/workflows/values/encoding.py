@@ -80,7 +80,8 @@ def _as_json(value: Any, annotation: Any, place: Place) -> Encoded | None:
 
 def _checked(value: Any, contents: Contents, declared: Declared, place: Place) -> Encoded:
     """Return the plain or else the tagged form. Raises NotJsonError, and the errors of reading the tagged form."""
-    is_public, change = place.is_public, None
+    is_public = place.is_public
+    change = None
     if not declared.has_own_serializers:
         try:
             plain, text = plain_form(value, contents, None if is_public else unset_fields(value, declared))

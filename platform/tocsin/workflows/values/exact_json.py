@@ -24,7 +24,8 @@ TEXT_ONLY_BYTES = 2000  # PostgreSQL begins to compress a row at this size
 OUTLINE_BYTES = 4000  # of a field in the outline of a task
 _VALUES = frozenset({"args", "kwargs", "result", "value"})  # no statement reads inside them
 _EXACT_HEADER = "tocsin-exact"  # of a workflow's Celery task, because older releases accept any header
-_OF_WORKFLOWS, _ARGUMENTS = ("activity", "workflow"), ("args", "kwargs")
+_OF_WORKFLOWS = ("activity", "workflow")
+_ARGUMENTS = ("args", "kwargs")
 _WITH_ARGUMENTS = kinds_that(lambda kind: kind.has_arguments)
 _BODY_FIELDS = {name: kind.body_field for name, kind in TASK_KINDS.items() if kind.body_field}
 _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb returns as an integer
@@ -33,7 +34,8 @@ _INTEGERS = 1e16  # larger floats are written with an exponent, which jsonb retu
 def with_text(document: Mapping[str, Any], payload: Payload | None = None) -> Mapping[str, Any]:
     """Return the document for a jsonb column, with the text of the fields that are long or would change."""
     known_texts = payload.texts if payload else {}
-    fields, texts = dict(document), []
+    fields = dict(document)
+    texts = []
     for name, value in document.items():
         if type(value) is int or (type(value) is str and name not in _VALUES and "\0" not in value):
             continue  # most fields, so they are spared the calls

@@ -26,7 +26,8 @@ _KINDS = inspect.Parameter
 def parameters_of(function: Callable[..., Any]) -> Parameters:
     """Return the parameters of a function."""
     signature = signature_of(function)
-    positions, has_var_args = [], False
+    positions = []
+    has_var_args = False
     named: dict[str, Any] = {"type": "object", "fields": {}, "required": []}
     for name, parameter in signature.parameters.parameters.items():
         form = _form_of(signature.resolved.get(name, Any))
@@ -55,7 +56,8 @@ class _Describer:
     """Describer of one annotation. `path` has the classes around a part."""
 
     def __init__(self, depth: int) -> None:
-        self._depth, self._records = depth, 0
+        self._depth = depth
+        self._records = 0
         self._references: dict[str, Mapping[str, Any]] = {}
 
     def describe(self, annotation: Any, path: tuple[Any, ...]) -> Form:

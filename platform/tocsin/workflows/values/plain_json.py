@@ -141,7 +141,8 @@ def objects_in(value: Any, *, repeats: bool = False) -> Iterator[Any]:
 
     Without `repeats`, each record is entered once, because a field that JSON omits may refer to its parent.
     """
-    stack, entered = [value], set()
+    stack = [value]
+    entered = set()
     while stack:
         yield (value := stack.pop())
         if isinstance(value, dict):

@@ -62,9 +62,11 @@ def signature_of(function: Callable[..., Any]) -> Signature:
     The code object is not a valid key: all wrappers of a decorator share it, and so do closures.
     """
     if isinstance(function, MethodType):
-        owner, attribute = function.__func__, "_tocsin_method_signature"
+        owner = function.__func__
+        attribute = "_tocsin_method_signature"
     else:
-        owner, attribute = function, "_tocsin_signature"
+        owner = function
+        attribute = "_tocsin_signature"
     signature: Signature | None = getattr(owner, attribute, None)
     if signature is None or signature.function_id != id(owner):  # `functools.wraps` copies attributes
         signature = _inspect(function, id(owner))
@@ -96,7 +98,8 @@ def _inspect(function: Callable[..., Any], function_id: int) -> Signature:
     annotations = {parameter.name: parameter.annotation for parameter in parameters}
     annotations["return"] = signature.return_annotation
     original = inspect.unwrap(function)
-    names, type_params = getattr(original, "__globals__", {}), getattr(original, "__type_params__", ())
+    names = getattr(original, "__globals__", {})
+    type_params = getattr(original, "__type_params__", ())
     resolved: dict[str, Any] = {}
     unresolved = {}
     for name, annotation in annotations.items():

@@ -96,20 +96,24 @@ def tagged(value: Any, declared: Declared, is_public: bool, *, tags_all: bool = 
             if has_text_keys or has_int_keys:
                 return dict(zip(map(str, keys), parts, strict=True))
             keys = [tagged(key, shape.keys, is_public, tags_all=True) for key in value]
-            content, needs_tag = list(map(list, zip(keys, parts, strict=True))), True
+            content = list(map(list, zip(keys, parts, strict=True)))
+            needs_tag = True
         case "set":
             members = (tagged(member, shape.keys, is_public, tags_all=True) for member in value)
-            content, needs_tag = sorted(members, key=json.dumps), True
+            content = sorted(members, key=json.dumps)
+            needs_tag = True
         case "sequence":
             content = [
                 tagged(part, shape.part(n), is_public, tags_all=tags_all) for n, part in enumerate(value)
             ]
         case _ if isinstance(value, bytes):
-            content, needs_tag = base64.b64encode(value).decode(), True
+            content = base64.b64encode(value).decode()
+            needs_tag = True
         case _ if zoned_times.is_time(value) and (text := zoned_times.to_text(value, is_public)).endswith(
             "]"
         ):
-            content, needs_tag = text, True
+            content = text
+            needs_tag = True
         case _:
             content = to_json(declared_by(shape.cls).adapter.dump_python(value, mode="json", warnings=False))
     return {CLASS: shape.cls.__name__, VALUE: content} if needs_tag else content
@@ -154,7 +158,8 @@ def _tagged_record(record: Any, shape: Shape, declared: Declared, is_public: boo
 def _tagged_field(name: str, value: Any, shape: Shape) -> Any:
     if not shape.is_json_field(name):
         return tagged(value, shape.part(name), is_public=False, tags_all=name in shape.generic_fields)
-    adapter, unset = declared_by(shape.json_fields[name]).adapter, unset_fields(value, shape.part(name))
+    adapter = declared_by(shape.json_fields[name]).adapter
+    unset = unset_fields(value, shape.part(name))
     return to_json(
         adapter.dump_python(value, mode="json", exclude=unset, by_alias=True, round_trip=True, warnings=False)
     )

@@ -59,7 +59,9 @@ class DelayHook:
     """Hooks of one app. They read no setting before the first task is sent, so the app can be configured later."""
 
     def __init__(self, app: Any, after: float, team: str | None) -> None:
-        self.app, self.after, self.team = app, after, team
+        self.app = app
+        self.after = after
+        self.team = team
         self._wrapped_send_message: Any = None
         # The base class: the `send_task` of a subclass then receives the caller's own arguments.
         _wrap(Celery, "send_task", _send_task)
@@ -70,8 +72,11 @@ class DelayHook:
 
     def send_task(self, send: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
         """Move a long delay into the header `eta`, where Celery's native delayed delivery does not look for it."""
-        app, call = self.app, {**dict(zip(SEND_TASK_PARAMETERS, args[3:])), **options}
-        countdown, eta, name = call.get("countdown"), call.get("eta"), args[0] if args else call.get("name")
+        app = self.app
+        call = {**dict(zip(SEND_TASK_PARAMETERS, args[3:])), **options}
+        countdown = call.get("countdown")
+        eta = call.get("eta")
+        name = args[0] if args else call.get("name")
         if not (countdown or eta) or app.conf.task_protocol != 2 or len(args[3:]) > len(SEND_TASK_PARAMETERS):
             return send(*args, **options)
         header = eta_header(app, call)
@@ -133,7 +138,8 @@ class DelayHook:
             # The first copy is stored before any task is sent. The second follows its tasks, and so needs no clocks.
             stamps = {"revokeStamps": _stamps(arguments.get("headers"))}
             envelopes = {REVOCATION_QUEUE: stamps, TASK_QUEUE: {**stamps, "inOrder": True}}
-        conf, origin = self.app.conf, self.origin()
+        conf = self.app.conf
+        origin = self.origin()
         retry = {"retry": conf.task_publish_retry, "retry_policy": conf.task_publish_retry_policy}
         with self.app.producer_or_acquire(connection and self.app.amqp.Producer(connection)) as producer:
             for queue, envelope in envelopes.items():
@@ -145,7 +151,8 @@ class DelayingRouter:
     """Router that adds the header `eta` to a route. As an option of the call it would replace the route's headers."""
 
     def __init__(self, router: Any, eta: str) -> None:
-        self._router, self._eta = router, eta
+        self._router = router
+        self._eta = eta
 
     def route(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
         options = self._router.route(*args, **kwargs)
@@ -156,7 +163,10 @@ class ParkingProducer:
     """Producer that parks the task's message and passes on everything else, such as the event `task-sent`."""
 
     def __init__(self, hook: DelayHook, producer: Any, headers: dict[str, Any], queue: Any) -> None:
-        self._hook, self._producer, self._headers, self._queue = hook, producer, headers, queue
+        self._hook = hook
+        self._producer = producer
+        self._headers = headers
+        self._queue = queue
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._producer, name)
@@ -176,7 +186,8 @@ class ParkingProducer:
 
     def _parked_message(self, body: Any, options: dict[str, Any]) -> bytes:
         """Return envelope and body. Raises UnsupportedTaskError."""
-        headers, driver = dict(options.pop("headers")), self._producer.connection.transport.driver_type
+        headers = dict(options.pop("headers"))
+        driver = self._producer.connection.transport.driver_type
         task_id = headers["id"]
         if reason := self._hook.obstacle(self._producer.connection):
             raise UnsupportedTaskError(reason)
@@ -198,7 +209,8 @@ class ParkingProducer:
         payload = ensure_bytes(payload)  # type: ignore[no-untyped-call]
         if len(payload) > MAX_BODY_BYTES:
             raise UnsupportedTaskError(f"its body has {len(payload):,} bytes, more than {MAX_BODY_BYTES:,}")
-        exchange, routing_key = options.pop("exchange"), options.pop("routing_key")
+        exchange = options.pop("exchange")
+        routing_key = options.pop("routing_key")
         entities = list(options.pop("declare") or ())
         if driver == "redis" and exchange:  # Redis stores the bindings of an exchange, but not its type
             entities += self._exchanges_named(exchange)[:1]
@@ -256,8 +268,9 @@ class ParkingProducer:
                 logger.warning(
                     "chord_member_delayed task=%s id=%s: it waits longer than result_expires, so the results of "
                     "the other members expire first; raise result_expires",
-                    self._headers["task"], self._headers["id"],
-                )  # fmt: skip
+                    self._headers["task"],
+                    self._headers["id"],
+                )
 
 
 def install(app: Any, after: float | timedelta, team: str | None) -> None:
@@ -273,7 +286,8 @@ def install(app: Any, after: float | timedelta, team: str | None) -> None:
     if hook is None:
         app._tocsin_delay = DelayHook(app, seconds, team)
     else:
-        hook.after, hook.team = seconds, team
+        hook.after = seconds
+        hook.team = team
 
 
 def eta_header(app: Any, call: dict[str, Any]) -> Any:
@@ -327,7 +341,8 @@ def _warn_of_unparked(name: str, task_id: Any, reason: object) -> None:
 
 def _address(connection: Any) -> tuple[Any, ...]:
     """Return what determines the queues that a connection reaches, also after a failover."""
-    options, port = connection.transport_options, connection.port or connection.transport.default_port
+    options = connection.transport_options
+    port = connection.port or connection.transport.default_port
     servers = sorted(connection.alt) or (connection.hostname, port, connection.virtual_host)
     return servers, options.get("global_keyprefix") or "", options.get("master_name")
 

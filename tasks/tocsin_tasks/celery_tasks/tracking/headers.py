@@ -102,12 +102,14 @@ def read_attempt(message: Mapping[str, Any]) -> Attempt | None:
 
     A task may pass its headers on to another task, which must not report in its place.
     """
-    task_id, replaced = str(message.get("id")), message.get(REPLACED_HEADER)
+    task_id = str(message.get("id"))
+    replaced = message.get(REPLACED_HEADER)
     is_carrier = isinstance(replaced, Mapping) and replaced.get("carrier", task_id) == task_id
     for source in (message, message[REPLACED_HEADER]) if is_carrier else (message,):
         names = (URL_HEADER, TOKEN_HEADER, RESULT_HEADER, ATTEMPT_HEADER)
         headers = {name: source[name] for name in names if isinstance(source.get(name), str)}
-        facts, awaited_id = json.loads(headers.get(ATTEMPT_HEADER, "{}")), str(source.get("id"))
+        facts = json.loads(headers.get(ATTEMPT_HEADER, "{}"))
+        awaited_id = str(source.get("id"))
         if (
             URL_HEADER in headers
             and TOKEN_HEADER in headers

@@ -46,7 +46,8 @@ class _HeldTask:
         """Return the report of the task's state; None unless the task runs, or is certain to run."""
         from celery.worker.state import active_requests
 
-        attempt, request = self.attempt, self.request()
+        attempt = self.attempt
+        request = self.request()
         if request is not None and request in active_requests:
             return attempt.state_report("running", f"started on {request.hostname}")
         # A worker that loses its broker drops its waiting requests, except those that its pool has taken.

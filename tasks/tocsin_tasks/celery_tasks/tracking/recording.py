@@ -50,7 +50,8 @@ class Recording:
     """Messages, chords and results of one call of `apply_async`, or of one execution of a task."""
 
     def __init__(self, app: Any, *, stores_results: bool = True) -> None:
-        self.app, self.stores_results = app, stores_results
+        self.app = app
+        self.stores_results = stores_results
         self.is_on = False
         self.root: Any = None  # ID of the task that has the result of the canvas; a list for a group
         self.messages: list[dict[str, Any]] = []
@@ -73,7 +74,8 @@ class Recording:
     @contextmanager
     def switched(self, is_on: bool) -> Iterator[None]:
         """Turn the recording on or off inside the block."""
-        was_on, self.is_on = self.is_on, is_on
+        was_on = self.is_on
+        self.is_on = is_on
         try:
             yield
         finally:
@@ -93,7 +95,9 @@ class Recording:
     def add_message(self, app: Any, body: Any, options: dict[str, Any], call: dict[str, Any]) -> None:
         """Keep a message. `options` are those of kombu's `publish`, and `call` those of `send_task`."""
         options = {name: value for name, value in options.items() if name not in CALL_OPTIONS}
-        headers, serializer, exchange = options["headers"], options.pop("serializer"), options["exchange"]
+        headers = options["headers"]
+        serializer = options.pop("serializer")
+        exchange = options["exchange"]
         options["exchange"] = getattr(exchange, "name", exchange)
         options["declare"] = [entity.as_dict(recurse=True) for entity in options["declare"] or ()]
         options["headers"] = {**headers, BROKER_HEADER: broker_address(app)}
@@ -155,7 +159,9 @@ class _RecordingProducer:
     is_recording = True
 
     def __init__(self, recording: Recording, app: Any, call: dict[str, Any]) -> None:
-        self._recording, self._app, self._call = recording, app, call
+        self._recording = recording
+        self._app = app
+        self._call = call
         self.connection = app.pool.connection
 
     def publish(self, body: Any, **options: Any) -> None:
@@ -184,10 +190,8 @@ def name_of(app: Any) -> str | None:
 
 def broker_address(app: Any) -> str:
     """Return the URLs of an app's broker without credentials, and the options that separate its users, as JSON."""
-    urls, options = (
-        app.conf.broker_write_url or app.conf.broker_url or "amqp://",
-        app.conf.broker_transport_options,
-    )
+    urls = app.conf.broker_write_url or app.conf.broker_url or "amqp://"
+    options = app.conf.broker_transport_options
     urls = [
         re.sub("//.*@", "//", url).partition("?")[0]
         for url in (urls.split(";") if isinstance(urls, str) else urls)
@@ -245,9 +249,15 @@ def replace_method(owner: Any, name: str, replacement: Callable[..., Any]) -> No
 def install_in_backend(backend: Any) -> None:
     """Let a recording that is on take the place of this kind of result backend."""
     for name in (
-        "apply_chord", "set_chord_size", "add_to_chord", "on_chord_part_return", "ensure_chords_allowed",
-        "on_task_call", "add_pending_result", "get_state",
-    ):  # fmt: skip
+        "apply_chord",
+        "set_chord_size",
+        "add_to_chord",
+        "on_chord_part_return",
+        "ensure_chords_allowed",
+        "on_task_call",
+        "add_pending_result",
+        "get_state",
+    ):
         replace_method(type(backend), name, partial(_call_backend, name))
     replace_method(type(backend), "store_result", _store_result)
 
@@ -289,7 +299,8 @@ def _apply_signature(original: Callable[..., Any], signature: Any, /, *args: Any
 
 
 def _send_task(original: Callable[..., Any], app: Any, /, *args: Any, **options: Any) -> Any:
-    call, recording = {**dict(zip(SEND_TASK_PARAMETERS, args[3:])), **options}, current.get()
+    call = {**dict(zip(SEND_TASK_PARAMETERS, args[3:])), **options}
+    recording = current.get()
     if recording is None or not (recording.is_on or call.get("task_id") in recording.added_ids):
         return original(app, *args, **options)
     changes: dict[str, Any] = {"producer": _RecordingProducer(recording, app, call), "connection": None}

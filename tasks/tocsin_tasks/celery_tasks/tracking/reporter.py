@@ -45,7 +45,8 @@ class Reporter:
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
         self._rests_until: dict[str, float] = {}  # by API
-        self._last_outcome_at, self._quick_outcomes = -inf, 0
+        self._last_outcome_at = -inf
+        self._quick_outcomes = 0
 
     def ask(self, report: Report) -> bool:
         """Send a report once, unless its API has just failed; return whether it has a verdict."""
@@ -118,7 +119,8 @@ class Reporter:
                 self._read_folder()
                 reports = self._deferred.copy()
             send_all(reports)
-            was_failing, failed = bool(failed), []
+            was_failing = bool(failed)
+            failed = []
             for report in reports:
                 if report.verdict is None and time.monotonic() - report.created_at > RETRY_SECONDS:
                     _log_loss(report)

@@ -18,8 +18,11 @@ from typing import Any
 from .connections import REQUEST_SECONDS, post
 
 RETRY_PAUSE = 1.0  # seconds between two tries
-ACCEPTED, REFUSED, DUPLICATE = "accepted", "refused", "duplicate"
-MAX_BATCH_REPORTS, MAX_BATCH_BYTES = 1000, 524_288
+ACCEPTED = "accepted"
+REFUSED = "refused"
+DUPLICATE = "duplicate"
+MAX_BATCH_REPORTS = 1000
+MAX_BATCH_BYTES = 524_288
 _USUAL_BODY_LIMIT = 1_048_576  # bytes, of the API and of nginx
 _MAX_RESETS = 3
 _PERMISSION_SECONDS = 60.0
@@ -92,11 +95,13 @@ def _batches(reports: Iterable[Report]) -> Iterator[list[tuple[Report, bytes]]]:
     batch: list[tuple[Report, bytes]] = []
     size = 0
     for report in reports:
-        name, run_id = "outcome" if report.is_outcome else "progress", report.url.split("/")[-2]
+        name = "outcome" if report.is_outcome else "progress"
+        run_id = report.url.split("/")[-2]
         item = _encode({"runId": run_id, "token": report.token, name: report.body})
         if batch and (len(batch) == MAX_BATCH_REPORTS or size + len(item) > MAX_BATCH_BYTES):
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append((report, item))
         size += len(item)
     if batch:
@@ -127,18 +132,21 @@ def _send_batch(batch: Sequence[tuple[Report, bytes]]) -> bool:
 
 def _send_alone(report: Report) -> bool:
     """Return whether the report has a verdict."""
-    url, body = report.url, report.body
+    url = report.url
+    body = report.body
     if not report.is_outcome:
         url = url.removesuffix("/complete") + "/progress"
         state = "started" if body["state"] in ("starting", "running") else "waiting"
         body = {"state": state, "note": body["note"], "delaySec": body.get("delaySec", 0)}
-    data, is_too_large = _encode(body), False
+    data = _encode(body)
+    is_too_large = False
     try:
         status, _ = post(url, data, {"Tocsin-Callback-Token": report.token})
         report.error = f"status {status}, which is not the API's response"
         report.verdict = ACCEPTED if status == 204 else None
     except urllib.error.HTTPError as error:
-        report.error, is_too_large = f"status {error.code}", error.code == 413
+        report.error = f"status {error.code}"
+        is_too_large = error.code == 413
         if location := error.headers.get("Location"):
             report.error += f", a redirect to {location}; if that is the API, correct TOCSIN_API_PUBLIC_URL"
         # A gateway without a route to the API responds with 404, but not with a problem document.

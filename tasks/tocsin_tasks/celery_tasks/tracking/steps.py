@@ -31,7 +31,9 @@ from . import outages
 from .headers import attempt_of
 from .recording import Payload, Recording, current, install_in_backend, pack, replace_method, unpack
 
-FAILURE_TASK, CHORD_TASK, RESULT_TASK = "tocsin.failure", "tocsin.chord", "tocsin.result"
+FAILURE_TASK = "tocsin.failure"
+CHORD_TASK = "tocsin.chord"
+RESULT_TASK = "tocsin.result"
 ERRBACK_TASK = "tocsin.errbacks"  # for the canvases of 0.4.0
 _BACKEND_PAUSE = 5  # seconds between two reads of a result backend that is down
 
@@ -100,7 +102,8 @@ def _as_body(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
     def body(*args: Any, **kwargs: Any) -> Any:
         if not isinstance(step := current.get(), Step):
             return function(*args, **kwargs)
-        followers, token = _followers(task.request), _is_in_task.set(True)
+        followers = _followers(task.request)
+        token = _is_in_task.set(True)
         try:
             with step.switched(False):
                 result = function(*args, **kwargs)
@@ -110,7 +113,8 @@ def _as_body(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
             is_stored = not (task.ignore_result and task.request.ignore_result) and task.backend.persistent
             if is_stored and (step.messages or followers != _followers(task.request)):
                 task.backend.store_result(change_marker(task.request.id), None, states.SUCCESS)
-            step.is_on, step.is_last = True, not task.request.chain
+            step.is_on = True
+            step.is_last = not task.request.chain
         return result
 
     return body
@@ -224,7 +228,8 @@ def _fail_followers(task: Any, message: dict[str, Any], failure: dict[str, Any])
 
 def _continue_chord(task: Any, body: Payload, parts: list[dict[str, Any]], nesting: Any, last: str) -> None:
     """Send the body of a chord with the results of its members, or fail it. `last` is the last member's ID."""
-    step, app = current.get(), task.app
+    step = current.get()
+    app = task.app
     assert step is not None
     signature = app.signature(unpack(body, app))
     failed = next((part for part in parts if "exception" in part), None)

@@ -47,10 +47,12 @@ class Tracker:
     """Hook of one process."""
 
     # For the code of workflows, which does not know the package of the hook.
-    record, broker_address = staticmethod(recording.record), staticmethod(recording.broker_address)
+    record = staticmethod(recording.record)
+    broker_address = staticmethod(recording.broker_address)
 
     def __init__(self) -> None:
-        self._reporter, self._heartbeats = Reporter(), Heartbeats()
+        self._reporter = Reporter()
+        self._heartbeats = Heartbeats()
         self._received: WeakValueDictionary[str, Attempt] = WeakValueDictionary()  # by task ID
 
     def connect(self) -> None:

@@ -23,7 +23,8 @@ WHERE pronamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'runs'::regc
 
 def install(conn: Connection[Any], *names: str) -> list[str]:
     """Install these functions, or all, if their files have changed; return the names of the changed ones."""
-    installed, changed = dict(conn.execute(_INSTALLED).fetchall()), []
+    installed = dict(conn.execute(_INSTALLED).fetchall())
+    changed = []
     for name in names or sorted(path.stem for path in DIRECTORY.glob("*.sql")):
         source = (DIRECTORY / f"{name}.sql").read_text()
         if installed.get(name) != (digest := sha256(source.encode()).hexdigest()):
