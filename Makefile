@@ -40,8 +40,8 @@ test: services install lint ## Unpack missing servers, and test every feature on
 test-slow: services install ## The tests that CI adds: outages, upgrades, chaos, the image, random sequences, further cases
 	@$(PYTEST) -n $(or $(TEST_WORKERS),4) -m "slow and not long" $(PYTEST_ARGS)
 
-test-celery: services install ## The tests of beat and of the hook on Celery 5.6, which CI adds; the other targets use 5.7
-	@$(BIN)/python -m tests.support.older_celery --no-loadscope-reorder -n $(or $(TEST_WORKERS),4) -m "not long" $(CELERY_TESTS) $(PYTEST_ARGS)
+test-celery: services install ## The quick tests of beat and of the hook on Celery 5.6, which CI adds; the other targets use 5.7
+	@$(BIN)/python -m tests.support.older_celery --no-loadscope-reorder -n $(or $(TEST_WORKERS),4) -m "not slow" $(CELERY_TESTS) $(PYTEST_ARGS)
 
 test-image: root services install ## Build the container image in a private Docker engine, and test it
 	@$(BIN)/python -m pytest -m "image and not long" $(PYTEST_ARGS)

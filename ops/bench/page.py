@@ -221,16 +221,15 @@ def _backlog(results: Results) -> str:
 
 
 def _values(results: Results) -> str:
-    """Return the paragraph and the table on workflows with the values of applications."""
-    seconds = {row["figure"]: number(row["median"]) for row in results["values"]["figures"]}
+    """Return the paragraph on workflows with the values of applications."""
+    seconds = {row["figure"]: row["median"] for row in results["values"]["figures"]}
     cases = [name.removeprefix("DBOS, ") for name in seconds if name.startswith("DBOS, ")]
-    rows = "".join(
-        f"\n| {case} | {seconds[f'tocsin, {case}']} s | {seconds[f'DBOS, {case}']} s |" for case in cases
-    )
+    worst = max(seconds[f"tocsin, {case}"] / seconds[f"DBOS, {case}"] for case in cases)
     return (
         "\n\nValues take time. tocsin stores arguments and results as JSON, and checks that each value will arrive"
-        " unchanged. DBOS pickles results and stores no arguments of steps, so DBOS is faster with large values.\n\n"
-        f"| | tocsin | DBOS |\n|---|---:|---:|{rows}"
+        " unchanged. DBOS pickles results and stores no arguments of steps. With"
+        " [large values](../internals/benchmarks.md#values-of-applications),"
+        f" tocsin takes up to {worst:.1f} times as long."
     )
 
 

@@ -34,6 +34,7 @@ STEPS = {
         *("env", "TEST_LAYOUT=split", sys.executable, "-m", "pytest"),
         *("-m", "not long", "-n", "4", "tests/tasks/workflows"),
     ),
+    "celery-5.6": ("make", "test-celery", 'PYTEST_ARGS=-m "slow and not long"'),
     "matrix-oldest": (sys.executable, "ops/release/matrix.py", "oldest"),
     "matrix-newest": (sys.executable, "ops/release/matrix.py", "newest"),
 }
