@@ -38,8 +38,8 @@ _ERRORS = _of(client, " ".join(name for name in client.__all__ if name.endswith(
 _INTERNAL = {
     f"{kind}.{field}"
     for kind in ("Workflow", "Activity")
-    for field in ("options", "decimals", "module", "needs_object", "declared", "is_taken_from_object")
-}
+    for field in ("options", "decimals", "module", "needs_object")
+} | {f"Activity.{member}" for member in ("declared", "declared_name", "is_taken_from_object", "execute")}
 _IMPORTS = {
     "Tests of workflows": [
         "`testing` is the module `tocsin.workflows.testing`. `Environment` is in `tocsin.testing`."
@@ -115,7 +115,10 @@ def _members(name: str, kind: type) -> Iterator[str]:
         for field, hint in vars(base).get("__annotations__", {}).items()
     }
     members = {
-        key: value for base in own_classes for key, value in vars(base).items() if not key.startswith("_")
+        key: value
+        for base in own_classes
+        for key, value in vars(base).items()
+        if not key.startswith("_") and f"{name}.{key}" not in _INTERNAL
     }
     for key, value in members.items():
         if isinstance(value, property):
