@@ -140,3 +140,55 @@ async def announced(tag: str) -> None:
     await send(tag, ["summary"])
     if errors:
         raise errors[0]
+
+
+@activity
+def is_ready(tag: str, item: int) -> bool:
+    polls = Ledger(f"{tag}-polls-{item}")
+    polls.add("poll")
+    return len(polls.lines()) > 1
+
+
+@durable
+async def coupons(tag: str, shape: str) -> dict[str, str]:
+    """Send each item with a short random ID, which no repair can recognize in arguments."""
+    sent, errors = {}, []
+    for item in range(4):
+        code = workflow.uuid4().hex[:8] if shape == "drawn_first" else ""
+        try:
+            receipt = await check(tag, item)
+        except ActivityError as error:
+            errors.append(error)
+            continue
+        while shape == "polled" and not await is_ready(tag, item):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        if shape == "branched" and receipt == "receipt2":
+            await do(f"{tag}-extra", str(workflow.random().random()))
+        sent[str(item)] = code or workflow.uuid4().hex[:8]
+        await send(tag, [str(item), sent[str(item)]])
+    if errors or not Ledger(f"{tag}-code").is_fixed:
+        raise ExceptionGroup("items have failed", errors) if errors else RuntimeError("the code has a bug")
+    return sent
+
+
+@activity(max_attempts=1)
+def charge(tag: str, item: str, request: str) -> None:
+    tries = Ledger(f"{tag}-tries-{item}")
+    tries.add("try")
+    if not Ledger(tag).is_fixed and (item.startswith("b") or len(tries.lines()) == 1):
+        raise PermanentError("the service is down")
+    Ledger(tag).add(item)
+
+
+@durable
+async def retried_in_code(tag: str, items: list[str], request: str) -> None:
+    """Try each item twice, with a new value for each try."""
+    has_failed = False
+    for item in items:
+        for is_last in (False, True):
+            with suppress(ActivityError):
+                await charge(tag, item, str(workflow.uuid4() if request == "uuid" else workflow.now()))
+                break
+            has_failed |= is_last
+    if has_failed:
+        raise RuntimeError("items were skipped")

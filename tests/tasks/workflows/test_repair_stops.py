@@ -157,6 +157,30 @@ def test_finished_items_keep_their_numbers_and_random_ids(incidents):
     assert result == {item: [number, identifier.upper()] for item, number, identifier in rows}
 
 
+def test_finished_items_keep_their_random_numbers_on_another_worker_and_in_a_second_repair(incidents):
+    worker = incidents.worker(**APP)
+    shapes = ("drawn_first", "drawn_last", "polled", "branched")
+    for shape in shapes:
+        fail(incidents, shape, "coupons", shape)
+        assert "the code has a bug" in repair(incidents, shape)
+        incidents.ledger(f"{shape}-code").fix()
+    worker.kill()
+    incidents.worker(**APP)
+    for shape in shapes:
+        result, lines = repair(incidents, shape), incidents.ledger(shape).lines()
+        assert sorted(lines) == [f"{item},{code}" for item, code in result.items()]
+        assert len(set(result.values())) == 4
+
+
+@pytest.mark.parametrize("request_id", ["uuid", "time"])
+def test_failed_try_is_not_repeated_after_a_later_one_has_succeeded(incidents, request_id):
+    incidents.worker(**APP)
+    items = [f"{letter * 8}-0000-4000-8000-000000000000" for letter in "abc"]  # data that looks random
+    fail(incidents, "order", "retried_in_code", items, request_id)
+    assert repair(incidents, "order", repeatFailed=True) is None
+    assert sorted(incidents.ledger("order").lines()) == items
+
+
 def test_repair_stops_if_nothing_relates_a_number_to_its_item(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "invoices", True)

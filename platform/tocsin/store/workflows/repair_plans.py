@@ -23,7 +23,8 @@ from tocsin.store.shards.day_ranges import Days, groups
 from tocsin.store.workflows import lookup, repairs
 from tocsin.store.workflows.messages import lift_time_limit
 from tocsin.store.workflows.repairs import Preview
-from tocsin.workflows.engine.earlier_calls import Call, call_signature, has_effect, outcome_of
+from tocsin.workflows.engine.earlier_calls import Call, has_effect, outcome_of
+from tocsin.workflows.engine.tries import last_tries
 from tocsin.workflows.history.events import Kind
 
 # Index: workflow_events_pkey. The history of a link has no start.
@@ -148,18 +149,14 @@ def _examine(plan: Plan, workflow: _Workflow, preview: Preview) -> list[_Workflo
     ]
     calls = [call for call in (*preview.calls, *preview.unreached) if "withheld" not in call]
     # Code that retries by itself has made a failed call again, and only the last of these calls counts.
-    last_calls = {call_signature(call["kind"], call): call for call in calls}
+    last_calls = last_tries(calls, preview.inputs)
     children = []
     for call in calls:
         path = (*workflow.path, (workflow.key, call))
         # A call that an earlier repair has not reached has no number.
         is_open = call["seq"] in preview.continued if "seq" in call else not outcome_of(call)
         is_repeated = workflow.is_continued and is_open
-        is_kept = (
-            not is_repeated
-            and not preview.is_prepared
-            and last_calls[call_signature(call["kind"], call)] is call
-        )
+        is_kept = not is_repeated and not preview.is_prepared and call["runId"] in last_calls
         if not call.get("awaited", True) or not (is_repeated or is_kept):
             continue
         if _is_child(call) and (child := parse_run_id(call["runId"])):

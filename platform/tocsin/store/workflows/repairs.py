@@ -38,6 +38,7 @@ from tocsin.workflows.history.events import (
     ENDINGS,
     ENDS_OF_REQUESTS,
     INPUTS,
+    MESSAGES,
     NUMBERED,
     REQUESTS,
     Event,
@@ -129,6 +130,7 @@ class Preview:
     unreached: list[Call] = field(default_factory=list)  # of earlier runs
     first_step: int = 0
     is_prepared: bool = False  # its script is stored, so it keeps its failed calls
+    inputs: list[Any] = field(default_factory=list)  # data of the start and of the messages
 
 
 def lock(conn: Connection, key: RunKey) -> str | None:
@@ -180,7 +182,10 @@ def preview(conn: Connection, key: RunKey) -> Preview:
         for seq, request in needed.items()
         if request.call.get("awaited", True) and not outcome_of(request.call)
     }
-    return Preview(calls, continued, unreached, first)
+    inputs = [
+        step.input.data for step in steps if step.input.kind in (Kind.STARTED, Kind.CONTINUED, *MESSAGES)
+    ]
+    return Preview(calls, continued, unreached, first, inputs=inputs)
 
 
 def _analyse(

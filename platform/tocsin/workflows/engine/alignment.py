@@ -5,8 +5,10 @@ the later items, so the repaired item would get what belongs to the next one:
 
 - A finished call whose arguments name no item, such as `next_number()`. If the code makes several such requests,
   each call `follows` the call whose end has led to it, and only a later request can repeat it.
-- A random UUID. The first input of the repair records `uuids`, the values that the code gets in place of those that
-  it draws. The finished items therefore have the same UUIDs as before, also in their variables.
+- Random numbers. With `ownSeeds`, new work draws from other sequences (`random_numbers`). That is wrong for a loop
+  that draws at the start of each item, which happens after the new work of the previous one. So both ways are tried.
+- A random UUID, if neither way gives all finished calls theirs. The first input of the repair then records `uuids`,
+  the values that the code gets in place of those that it draws.
 
 A rehearsal has invented results, so the real code may take another path. `repetitions` and `readings` then apply.
 """
@@ -14,7 +16,8 @@ A rehearsal has invented results, so the real code may take another path. `repet
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from operator import attrgetter
+from typing import Any, NamedTuple
 
 from tocsin.workflows.engine.earlier_calls import Call, has_effect
 from tocsin.workflows.engine.repetitions import Forecast
@@ -26,17 +29,51 @@ ScriptData = Mapping[str, Any]
 def align(
     script: ScriptData, rehearse: Callable[[ScriptData], Forecast]
 ) -> tuple[ScriptData, dict[str, str]]:
-    """Return the script with the order of its ambiguous calls, and the `uuids` of the repair."""
+    """Return the script with `ownSeeds` and the order of its ambiguous calls, and the `uuids` of the repair."""
     if not any(map(has_effect, script["calls"])):
         return script, {}
+    best = _with_order({**script, "ownSeeds": True}, rehearse)
+    if best.misses:
+        other = _with_order(script, rehearse)
+        best = min(
+            (other, best) if _may_draw_after_failure(script) else (best, other), key=attrgetter("misses")
+        )
+    return best.script, best.forecast.uuids
+
+
+class _Rehearsed(NamedTuple):
+    """Script with the result of its rehearsal."""
+
+    script: ScriptData
+    forecast: Forecast
+
+    @property
+    def misses(self) -> int:
+        """Number of finished calls that the code has not made again, or has made with other UUIDs."""
+        return sum(map(has_effect, self.forecast.unreached.remaining())) + len(self.forecast.uuids)
+
+
+def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) -> _Rehearsed:
     forecast = rehearse(script)
     predecessors = _Predecessors(script, forecast)
     ambiguous = forecast.ambiguous_calls()
     calls = [predecessors.added_to(call) if call["runId"] in ambiguous else call for call in script["calls"]]
-    if calls != script["calls"]:
-        script = {**script, "calls": calls}
-        forecast = rehearse(script)
-    return script, forecast.uuids
+    if calls == script["calls"]:
+        return _Rehearsed(script, forecast)
+    script = {**script, "calls": calls}
+    return _Rehearsed(script, rehearse(script))
+
+
+def _may_draw_after_failure(script: ScriptData) -> bool:
+    """Return whether a step that the script omits may have drawn numbers for the next item."""
+    numbers = {step["number"] for step in script["steps"]}
+    return any(
+        "volatile" in call
+        and "step" in call
+        and call["step"] not in numbers
+        and call.get("cleanup") != "except"
+        for call in script["calls"]
+    )
 
 
 class _Predecessors:

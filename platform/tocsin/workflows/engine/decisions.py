@@ -38,6 +38,7 @@ from tocsin.workflows.engine.earlier_calls import (
     text_and_readings,
 )
 from tocsin.workflows.engine.identity import CallKeys, current_update
+from tocsin.workflows.engine.random_numbers import RandomNumbers
 from tocsin.workflows.engine.readings import Readings, with_aliases
 from tocsin.workflows.engine.repair import REFUSALS, ids_of
 from tocsin.workflows.engine.repetitions import Doubt, RepetitionGuard
@@ -55,7 +56,15 @@ from tocsin.workflows.errors import (
 )
 from tocsin.workflows.event_loop.loop import Closed, Interrupted, StoppableFuture, WorkflowLoop
 from tocsin.workflows.history.event_data import EventData, Outcome, from_json
-from tocsin.workflows.history.events import MAX_VALUE_BYTES, NUMBERED, Event, Kind, json_size, without
+from tocsin.workflows.history.events import (
+    ENDS_OF_REQUESTS,
+    MAX_VALUE_BYTES,
+    NUMBERED,
+    Event,
+    Kind,
+    json_size,
+    without,
+)
 from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import CURRENT_RULES, UNRECORDED_VALUE_LIMIT
 from tocsin.workflows.options import ActivityOptions, WorkflowOptions
@@ -160,9 +169,9 @@ class Decisions(ABC):
         self.loop.now = now
         self._conditions: list[tuple[Callable[[], object], asyncio.Future[Any]]] = []
         self._patched: dict[str, bool] = {}
-        self._random: random.Random | None = None
-        self._uuids: list[Mapping[str, str]] = []  # of each repair; see `alignment`
         self._seed = self.run_id
+        self._numbers = RandomNumbers(f"{self._seed}/{self.chapter}")
+        self._has_own_seeds = False  # of the last repair; see `alignment`
         self._context: Context = copy_context()
         self._context.run(observer.set, self._note_classes)
         self.is_leaving = False  # the code has computed the arguments of the next chapter
@@ -270,15 +279,11 @@ class Decisions(ABC):
         """Make the code inside read-only, and restore the random number generator afterwards."""
         before = self._read_only
         self._read_only = kind
-        state = self._random.getstate() if self._random is not None else None
         try:
-            yield
+            with self._numbers.restored():
+                yield
         finally:
             self._read_only = before
-            if state is None:
-                self._random = None
-            elif self._random is not None:
-                self._random.setstate(state)
 
     def checked(self, encode: Callable[..., T], *args: Any) -> T:
         """Encode or check a value of the code, and record a refusal. Raises NotJsonError, PermanentError.
@@ -676,23 +681,35 @@ class Decisions(ABC):
     @property
     def random(self) -> random.Random:
         """Random numbers that are the same in each replay. Raises ReadOnlyError in a query or a validator."""
+        return self._read_numbers().generator
+
+    def _read_numbers(self) -> RandomNumbers:
         if self._read_only is ReadOnly.QUERY:
             raise ReadOnlyError(
                 "a query or validator cannot use random numbers: it would change the workflow's next one"
             )
         self.volatile()
-        if self._random is None:
-            self._random = random.Random(f"{self._seed}/{self.chapter}")
-        return self._random
+        return self._numbers
 
     def uuid4(self) -> uuid.UUID:
         """Return a random UUID that is the same in each replay."""
-        value = uuid.UUID(int=self.random.getrandbits(128), version=4)
-        for substitutes in self._uuids:
-            value = uuid.UUID(substitutes.get(str(value), str(value)))
+        value = self._read_numbers().uuid4()
         if self.is_repaired:
             self.readings.note_uuid(value)
         return value
+
+    def _with_own_seed(self, event: Event) -> Event:
+        """Return an input from outside. The end of new work gets a seed while a repair has calls to reach."""
+        if (
+            self._has_own_seeds
+            and self.earlier_calls
+            and event.kind in ENDS_OF_REQUESTS.values()
+            and event.seq in self._pending
+        ):
+            request = self._pending[event.seq].request.data
+            key = request.get("origin") or request.get("runId") or own_run_id(self.own_run_id, event.seq)
+            return replace(event, data=event.data | {"seed": key})
+        return event
 
     def patched(self, change: str, *, is_deprecated: bool = False) -> bool:
         """Return whether this workflow has a change of its code; see `workflow.patched`."""

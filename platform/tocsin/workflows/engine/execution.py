@@ -39,6 +39,7 @@ from tocsin.workflows.engine.earlier_calls import EarlierCalls, outcome_of
 from tocsin.workflows.engine.identity import key_fields
 from tocsin.workflows.engine.mailbox import Mailbox
 from tocsin.workflows.engine.memory import reachable_bytes
+from tocsin.workflows.engine.random_numbers import RandomNumbers
 from tocsin.workflows.engine.readings import substitutes
 from tocsin.workflows.engine.rehearsal import RehearsedScript, Rehearsing, run_ahead, start_forecast
 from tocsin.workflows.engine.repair import Script, corrected_key
@@ -322,7 +323,7 @@ class Execution(Decisions):
                 if self.ended:
                     return new_events
                 if self._changes_something(item):
-                    new_events += self._step(item)
+                    new_events += self._step(self._with_own_seed(item))
                     new_events += self._pass_outcomes()
         return new_events
 
@@ -478,6 +479,7 @@ class Execution(Decisions):
             return events
         timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
         reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
+        reset.data.update({"ownSeeds": True} if script.get("ownSeeds") else {})
         return [*events, *self._step(reset), *self._pass_outcomes()]
 
     def _resolve_doubts(self) -> None:
@@ -623,6 +625,7 @@ class Execution(Decisions):
         if not self._answers.is_repair:  # a script also has the resets of earlier runs
             unreached = (call for call in reset.get("calls", ()) if "seq" not in call)
             self.earlier_calls = EarlierCalls(unreached, self._classes, self.readings)
+            self._has_own_seeds = "ownSeeds" in reset
         self.run_id = reset.get("to", self.own_run_id)
         self.deadline = _time_of(reset.get("deadline"))
 
@@ -652,6 +655,7 @@ class Execution(Decisions):
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.pop(event.seq, None)
                 self.earlier_calls.just_ended = self._pending[event.seq].request.data.get("runId")
+                self._numbers.switch(event.data.get("seed"))
                 self._end(self._pending.pop(event.seq), event)
             case Kind.SIGNAL | Kind.UPDATE:
                 self._jumps = []
@@ -661,7 +665,7 @@ class Execution(Decisions):
             case Kind.RESET:
                 self._reset(event.data)
         if "uuids" in event.data:
-            self._uuids.append(event.data["uuids"])
+            self._numbers.substitutes.append(event.data["uuids"])
         self._jumps, self._seq_before_step, self._checks = event.data.get("jumps", []), self._seq, 0
         if "jumps" in event.data:
             self._jump()
@@ -738,6 +742,7 @@ class Execution(Decisions):
             self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
         self._seed, self.origin = seed, first.get("origin", self.origin)
+        self._numbers = RandomNumbers(f"{seed}/{self.chapter}")
         self._record.ids = {seq: ids for seq, ids in self._record.ids.items() if seq > self._seq}
         self.loop.first_python, self.was_handed_over = first.get("python", ""), "more" in first
         self._cancel_next = first.get("cancel")

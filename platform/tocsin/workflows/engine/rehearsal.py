@@ -8,12 +8,13 @@ because the code may pass it on to a finished call, which then only seems to be 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any, Protocol
 
 from tocsin.workflows.engine.answers import Answers
-from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls
+from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature
 from tocsin.workflows.engine.readings import Readings
 from tocsin.workflows.engine.repair import Script
 from tocsin.workflows.engine.repetitions import Forecast, RepetitionGuard
@@ -79,7 +80,7 @@ def run_ahead(copy: Copy, history: Sequence[Event]) -> None:
     """Let the copy continue after its history, until it has made the earlier calls or cannot reach them."""
     calls = copy.earlier_calls
     chapter = copy.chapter
-    results = _results_by_name(history, calls.remaining())
+    results = _Results(history, calls.remaining())
     copy.guard.stops.clear()
     copy.continue_in(Rehearsing())
     idle_rounds = 0
@@ -94,13 +95,13 @@ def run_ahead(copy: Copy, history: Sequence[Event]) -> None:
         idle_rounds = idle_rounds + 1 if len(calls) == unreached else 0
 
 
-def _next_inputs(copy: Copy, results: Mapping[str, Any]) -> list[Event]:
+def _next_inputs(copy: Copy, results: _Results) -> list[Event]:
     if requests := copy.pending:
         return [
             Event(
                 kind=ENDS_OF_REQUESTS[request.kind],
                 at=copy.now,
-                data={"seq": request.seq, "result": results.get(request.data["name"])},
+                data={"seq": request.seq, "result": results.invent(request)},
             )
             for request in requests
         ]
@@ -108,16 +109,27 @@ def _next_inputs(copy: Copy, results: Mapping[str, Any]) -> list[Event]:
     return timers or [Event(kind=Kind.CANCEL, at=copy.now)]
 
 
-def _results_by_name(history: Sequence[Event], calls: Iterable[Call]) -> dict[str, Any]:
-    """Return a result of each function. Those that this run has computed are preferred."""
-    requests = {event.seq: event.data for event in history if event.kind in REQUESTS}
-    reused: dict[str, Any] = {}
-    computed: dict[str, Any] = {}
-    for end in history:
-        if (
-            end.kind in ENDS_OF_REQUESTS.values()
-            and "result" in end.data
-            and (request := requests.get(end.seq))
-        ):
-            (reused if "reused" in request else computed)[request["name"]] = end.data["result"]
-    return reused | {call["name"]: call["result"] for call in calls if "result" in call} | computed
+class _Results:
+    """Known results of each function, the newest first. Those that this run has computed are preferred."""
+
+    def __init__(self, history: Sequence[Event], calls: Iterable[Call]) -> None:
+        requests = {event.seq: event.data for event in history if event.kind in REQUESTS}
+        reused: list[tuple[str, Any]] = []
+        computed: list[tuple[str, Any]] = []
+        for end in history:
+            is_result = end.kind in ENDS_OF_REQUESTS.values() and "result" in end.data
+            if is_result and (request := requests.get(end.seq)):
+                (reused if "reused" in request else computed).append((request["name"], end.data["result"]))
+        unreached = [(call["name"], call["result"]) for call in calls if "result" in call]
+        self._by_name: dict[str, list[Any]] = defaultdict(list)
+        for name, result in reversed([*reused, *unreached, *computed]):
+            self._by_name[name].append(result)
+        self._counts: Counter[str] = Counter()
+
+    def invent(self, request: Event) -> Any:
+        """Return a result. A repeated request gets the next one, so that a loop that polls comes to its end."""
+        signature = call_signature(request.kind, request.data)
+        results = self._by_name[request.data["name"]] or [None]
+        result = results[self._counts[signature] % len(results)]
+        self._counts[signature] += 1
+        return result

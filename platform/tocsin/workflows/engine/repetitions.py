@@ -160,7 +160,7 @@ class RepetitionGuard:
         command = shlex.join(["tocsin", "workflow", "reset", workflow_id, *options])
         return {
             "error": f"the repair stopped {cause}. Pass the earlier arguments in the code and reset the workflow "
-            f"again, or allow the repetition with: {command}",
+            f"again, or repeat every finished call whose arguments have changed with: {command}",
             "reason": REPAIR_STOPPED,
             "cut": True,
             "details": {"cause": cause, "functions": functions},

@@ -105,6 +105,7 @@ Reset = TypedDict(
         "timers": Json,
         "repeat": list[int],
         "open": bool,
+        "ownSeeds": bool,  # see `alignment`
     },
     total=False,
 )
