@@ -66,10 +66,14 @@ class SingletonTask(Task):
             return super().apply_async(args, kwargs, task_id=task_id, **options)
         return self.AsyncResult(self.app.store.get("singleton").decode())
 
-    def on_success(self, *_):
+    def release_lock(self, *_, **__):
         self.app.store.delete("singleton")
 
-    on_failure = on_success
+    singleton_config = None
+    on_success = release_lock
+
+    def on_failure(self, *_):
+        self.app.store.rpush("singleton-failures", 1)
 
 
 VARIANTS = {
@@ -232,6 +236,13 @@ def make_app(broker: str, redis_url: str) -> Celery:
         record(self, case)
 
     task(singleton, base=SingletonTask)
+
+    @task
+    def throttled(self, *, case):
+        record(self, case)
+        if store.llen(case) < 3:
+            self.request.retries -= 1  # so that the wait does not count
+            raise self.retry(countdown=0)
 
     @task
     def quiet_retry(self, *, case):

@@ -176,11 +176,14 @@ def test_tasks_wait_for_the_end_of_a_broker_outage_without_using_an_attempt(shop
     with Relay(reserve_port()) as relay, shop.celery_worker("-c 2"):
         shop.worker(**APP, CANVAS_BROKER=shop.platform.broker_url.replace(f":{port}", f":{relay.port}"))
         step = shop.start(shop.tasks["echo"].s(7, case="step"), max_attempts=1)
-        job = shop.start_job("echo", "job", retryPolicy={"maxAttempts": 1})
-        wait_for_runs(shop, 2, "finished_at IS NULL AND error LIKE 'the broker did not take%'")
+        jobs = [
+            shop.start_job("echo", f"job{number}", retryPolicy={"maxAttempts": 1}) for number in range(20)
+        ]
+        wait_for_runs(shop, 21, "finished_at IS NULL AND error LIKE 'the broker did not take%'")
         relay.lead_to(port)
-        assert (step.result(PATIENCE), shop.platform.wait_for_end(job)["status"]) == (7, "succeeded")
-    assert shop.counts("step", "job") == [1, 1]
+        assert {shop.platform.wait_for_end(job)["status"] for job in jobs} == {"succeeded"}
+        assert step.result(PATIENCE) == 7
+    assert shop.counts("step", *(f"job{number}" for number in range(20))) == [1] * 21
 
 
 def test_task_that_returns_after_sending_its_retry_ends_with_that_retry(shop):
@@ -202,7 +205,24 @@ def test_singleton_is_skipped_while_it_is_queued_and_frees_its_lock_when_it_is_d
     with shop.celery_worker("-c 1"):
         eventually(lambda: not shop.app.store.exists("singleton"))
         assert shop.platform.wait_for_end(shop.start_job("singleton", "next"))["status"] == "succeeded"
-    assert shop.counts("queued", "skipped", "next") == [0, 0, 1]
+    assert shop.counts("queued", "skipped", "next", "singleton-failures") == [0, 0, 1, 0]
+
+
+def test_singleton_that_is_skipped_for_its_own_earlier_attempt_fails_immediately(shop):
+    shop.worker(**APP)
+    job = shop.start_job("singleton", "queued", retryPolicy=NO_BACKOFF)
+    pass_time(shop, 1, 2)
+    run = shop.platform.wait_for_end(job)
+    assert (run["attempt"], "its class has skipped it" in run["error"]) == (2, True)
+
+
+def test_retry_that_does_not_count_is_executed(shop):
+    shop.worker(**APP)
+    with shop.celery_worker("-c 2"):
+        step = shop.start(shop.tasks["throttled"].s(case="step"), max_attempts=1)
+        job = shop.start_job("throttled", "job")
+        assert (step.result(PATIENCE), shop.platform.wait_for_end(job)["status"]) == (None, "succeeded")
+    assert shop.counts("step", "job") == [3, 3]
 
 
 @pytest.mark.slow

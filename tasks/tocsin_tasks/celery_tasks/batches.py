@@ -45,6 +45,7 @@ class _Sending:
     future: asyncio.Future[Any]
     result: Any = None
     error: BaseException | None = None
+    is_tracked: bool = False
     is_taken: bool = False
 
     def check(self, check_options: Check, options: Mapping[str, Any]) -> None:
@@ -66,6 +67,7 @@ class Batch:
         self._idle_producers = idle_producers
         self._producer: PipelinedProducer | None = None
         self.unconfirmed: deque[_Sending] = deque()
+        self.outage: str | None = None  # error of the probe
         self._lock = Lock()
 
     @contextmanager
@@ -80,6 +82,7 @@ class Batch:
                 try:
                     producer.probe()
                 except BrokerError as error:
+                    self.outage = str(error)
                     raise BrokerOutageError(error) from error
             with producer.for_task(partial(self._current.check, check), on_error):
                 yield producer
@@ -136,15 +139,18 @@ class Batches:
         work: Callable[[Batch], T],
         deadline: float = inf,
         admit: Callable[[Callable[[], None]], None] = operator.call,
+        *,
+        is_tracked: bool = False,
     ) -> T:
         """Call `work` in a thread, and return its result when the broker has its messages.
 
         `admit` calls its argument when the work may wait for a thread. Raises BrokerError, and TimeoutError if no
-        thread has taken the work by the monotonic deadline.
+        thread has taken the work by the monotonic deadline. A tracked task gets BrokerOutageError instead, also when
+        another task's probe fails: its run waits in the database, where its timeout does not pass.
         """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
-        sending = _Sending(job_name, work, future)
+        sending = _Sending(job_name, work, future, is_tracked=is_tracked)
         admit(partial(self._add, sending))
         timer = (
             loop.call_later(deadline - clock.monotonic(), self._expire, sending) if deadline < inf else None
@@ -165,7 +171,22 @@ class Batches:
     def _expire(self, sending: _Sending) -> None:
         with self._lock:
             if not (sending.is_taken or sending.future.done()):
-                sending.future.set_exception(TimeoutError())
+                outage = BrokerOutageError("the broker or the app's code does not respond")
+                sending.future.set_exception(outage if sending.is_tracked else TimeoutError())
+
+    def _return_tracked(self, outage: str) -> None:
+        """Pass an outage on to the tracked tasks that wait for a thread, each of which would probe for seconds."""
+        with self._lock:
+            tracked = [
+                sending for sending in self._waiting if sending.is_tracked and not sending.future.done()
+            ]
+            self._waiting = deque(sending for sending in self._waiting if not sending.is_tracked)
+            for sending in tracked:
+                sending.is_taken = True
+                sending.error = BrokerOutageError(outage)
+        if tracked:
+            with suppress(RuntimeError):  # the loop is closed
+                tracked[0].future.get_loop().call_soon_threadsafe(_resolve, tracked)
 
     def next_jobs(self, limit: int) -> list[str]:
         """Return the names of the jobs whose tasks are sent next; any thread."""
@@ -195,6 +216,8 @@ class Batches:
             if timer is not None:
                 timer.cancel()
             batch.close()
+            if batch.outage is not None:
+                self._return_tracked(batch.outage)
         finally:
             with self._lock:
                 if self._waiting:

@@ -29,7 +29,11 @@ class BrokerError(Exception):
     @classmethod
     def of(cls, error: BaseException) -> BrokerError:
         """Return the failure for an error of kombu or of its transport."""
-        kind = BrokerOutageError if isinstance(error, OutOfMemoryError | ReadOnlyError) else cls
+        # kombu wraps the error of a declaration.
+        is_outage = any(
+            isinstance(cause, OutOfMemoryError | ReadOnlyError) for cause in (error, error.__cause__)
+        )
+        kind = BrokerOutageError if is_outage else cls
         return kind(f"{type(error).__name__}: {error}")
 
 
@@ -52,6 +56,7 @@ class PipelinedProducer(Producer):
         self._on_error: OnError | None = None
         self._shapes: set[tuple[Any, ...]] = set()  # of the messages that the channel has accepted
         self._existing_queues: set[str] = set()
+        self.published = 0  # number of messages
 
     @property
     def speaks_amqp(self) -> bool:
@@ -94,6 +99,7 @@ class PipelinedProducer(Producer):
 
     def publish(self, body: Any, routing_key: Any = None, *args: Any, **options: Any) -> Any:
         self._check(options | {"routing_key": routing_key})
+        self.published += 1
         write = partial(self._write, body, routing_key, *args, **options)
         try:
             return write()

@@ -202,7 +202,9 @@ class CeleryRunner(Runner):
             if claimed.sent is not None and (outcome := await self._inquire(task, attempt)):
                 return outcome
             work, admit = partial(self._send_task, task, attempt), partial(self._admit, attempt)
-            outcome = await self._batches.send(claimed.job_name, work, attempt.deadline, admit)
+            outcome = await self._batches.send(
+                claimed.job_name, work, attempt.deadline, admit, is_tracked=_is_tracked(task)
+            )
         except TimeoutError:
             self._note_failure("timeout")
             return failed(
@@ -351,6 +353,7 @@ class CeleryRunner(Runner):
             task_id = self._task_id(entry or task, claimed)
             is_pipelined = not _has_own_sending(app, entry.task if entry else task.name)
             with self._producer(batch, claimed, is_pipelined=is_pipelined) as producer:
+                published = producer.published
                 # `retry`: what the broker may have is not written again before it answers.
                 common: dict[str, Any] = {
                     "task_id": task_id,
@@ -367,7 +370,9 @@ class CeleryRunner(Runner):
                     due_at = clock.now() if claimed.lease.of else claimed.lease.key.scheduled_at
                     result = self._send_by_name(app, task, due_at, **common)
             if task.completion == "callback":
-                _check_not_skipped(result, task_id)
+                # The lock of an earlier attempt has the same task ID.
+                is_own_lock = claimed.lease.attempt > 1 and producer.published == published
+                _check_not_skipped(result, None if is_own_lock else task_id)
         except (OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError):
             raise
         except Exception as error:
@@ -448,18 +453,25 @@ def _has_own_sending(app: Celery, name: str) -> bool:
     return task is not None and task.__class__.apply_async is not Task.apply_async
 
 
+def _is_tracked(task: StoredStep | CeleryTask) -> bool:
+    return isinstance(task, StoredStep) or task.completion == "callback"
+
+
 def _refused_by_broker(claimed: Claimed, task: StoredStep | CeleryTask, error: BrokerError) -> Outcome:
     """Return a failure, or let a tracked task wait for the end of an outage without using an attempt."""
     problem = f"the broker did not take the message: {error}"
-    is_tracked = isinstance(task, StoredStep) or task.completion == "callback"
-    if is_tracked and isinstance(error, BrokerOutageError) and claimed.passed_on_seconds < RETRY_SECONDS:
+    if (
+        _is_tracked(task)
+        and isinstance(error, BrokerOutageError)
+        and claimed.passed_on_seconds < RETRY_SECONDS
+    ):
         return Resume(error=problem, delay=OUTAGE_INTERVAL)
     return failed(Reason.CONNECTION, problem)
 
 
-def _check_not_skipped(result: object, task_id: str) -> None:
+def _check_not_skipped(result: object, sent_id: str | None) -> None:
     """Raise RuntimeError if `apply_async` has returned another task, as a singleton does. No report would come."""
-    if isinstance(result, AsyncResult) and result.id != task_id:
+    if isinstance(result, AsyncResult) and (sent_id is None or result.id != sent_id):
         instead = f", because of the task {result.id}" if result.id else ""
         raise RuntimeError(f"its class has skipped it in apply_async{instead}")
 

@@ -41,6 +41,7 @@ class Attempt:
     later_copy: Attempt | None = None  # of the same task; kept alive for the tracker's weak dictionary
     next_task_id: str = ""  # of the message that takes over
     is_continued: bool = False  # another message has taken over
+    is_retrying: bool = False  # the task is in `retry`
     has_used_retries: bool = False  # Celery has refused a retry
     is_reported: bool = False  # its outcome
 
@@ -72,6 +73,18 @@ class Attempt:
             yield
         finally:
             current_attempt.reset(token)
+
+    def is_retried_by(self, headers: Mapping[str, Any]) -> bool:
+        """Return whether a message is a retry of this task, which may have lowered its count to wait for free."""
+        is_same_task = str(headers.get("id")) == self.task_id
+        return is_same_task and (self.is_retrying or headers.get("retries", 0) > self.retries)
+
+    def retry_headers(self, retries: int) -> dict[str, Any]:
+        """Return the headers for a retry with this count, whose `sequence` is higher than the present one."""
+        if not self.facts or not self.is_awaited or retries > self.retries:
+            return self.headers
+        facts = {**self.facts, "sequence": self.sequence + 1 - retries}
+        return {**self.headers, ATTEMPT_HEADER: json.dumps(facts)}
 
     def replacement_headers(self) -> dict[str, Any]:
         """Return the headers for the tasks that replace this one."""

@@ -130,12 +130,17 @@ def _followers(request: Any) -> list[list[int]]:
 
 
 def _retry(task: Any, retry: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    if (attempt := attempt_of(task.request)) is None:
+        return retry(*args, **options)
+    attempt.is_retrying = True
     try:
         return retry(*args, **options)
     except Exception as error:  # without retries left, Celery raises the task's own exception
-        if not isinstance(error, (Retry, Reject)) and (attempt := attempt_of(task.request)):
+        if not isinstance(error, (Retry, Reject)):
             attempt.has_used_retries = True
         raise
+    finally:
+        attempt.is_retrying = False
 
 
 def _step_of(request: Any) -> Step | None:

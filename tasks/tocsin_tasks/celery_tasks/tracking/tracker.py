@@ -148,10 +148,12 @@ class Tracker:
         task_id = str((headers or {}).get("id"))
         if (attempt := self._publishing_attempt(task_id)) is None or not headers:
             return
-        is_retry = task_id == attempt.task_id and headers.get("retries", 0) > attempt.retries
+        is_retry = attempt.is_retried_by(headers)
         if not is_retry and (attempt.is_step or not current_task):
             return
-        own_headers = attempt.headers if is_retry else attempt.replacement_headers()
+        own_headers = (
+            attempt.retry_headers(headers.get("retries", 0)) if is_retry else attempt.replacement_headers()
+        )
         if task_id == attempt.awaited_id:
             headers.update(own_headers)
         elif _mentions(body, attempt.awaited_id):
@@ -165,7 +167,7 @@ class Tracker:
         task_id = str((headers or {}).get("id"))
         if (attempt := self._publishing_attempt(task_id)) is None or attempt.next_task_id != task_id:
             return
-        is_retry = task_id == attempt.task_id and headers.get("retries", 0) > attempt.retries
+        is_retry = attempt.is_retried_by(headers)
         note = f"waits for its retry {headers['retries']}" if is_retry else "waits for its replacement"
         delay = max(seconds_until(headers["eta"]), 0) if headers.get("eta") else 0
         # With the next number, a second delivery of the present message is a duplicate.
@@ -266,16 +268,16 @@ def _revoke(task: Any, request: Any) -> None:
 
 
 def _release_locks(task: Any, request: Any) -> None:
-    """Call the handlers of a failure, in which a class such as a singleton frees what its `apply_async` has taken."""
+    """Free what the `apply_async` of a class has taken.
+
+    `on_failure` is not called, because another attempt may have succeeded.
+    """
     error = TaskRevokedError("its run no longer waits for it")
-    try:
-        raise error
-    except TaskRevokedError:
-        arguments = (request.id, request.args, request.kwargs, trace.ExceptionInfo())
     task.request_stack.push(request)
     try:
-        task.on_failure(error, *arguments)
-        task.after_return(states.REVOKED, error, *arguments)
+        if hasattr(task, "singleton_config"):  # celery-singleton has no `after_return`
+            task.release_lock(task_args=request.args, task_kwargs=request.kwargs)
+        task.after_return(states.REVOKED, error, request.id, request.args, request.kwargs, None)
     except Exception:
         logger.exception("task_handler_failed task=%s id=%s", task.name, request.id)
     finally:
