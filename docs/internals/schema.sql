@@ -848,10 +848,11 @@ CREATE TABLE gate_queue (
     gate text NOT NULL,  -- key of the limit: `team/concurrency key`, or `team/` for a quota
     requested_at timestamptz,  -- gives the place in the queue; NULL: the scheduled time
     due_at timestamptz,  -- start of the wait; NULL: the scheduled time
-    rank smallint,  -- Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
+    -- Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun; 3 more without a worker.
+    rank smallint,
     PRIMARY KEY (partition_id, job_id, scheduled_at)
 );
--- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS);
+-- For store/backfills/steps.py (CONTENDED); store/concurrency/sql.py (queue_order, LIMIT_KEYS, HEADS, RERANK);
 -- store/runs/summary.py; store/runs/wait_causes.py (_AHEAD); store/runs/waiting.py (_WITHOUT_PERMIT).
 CREATE INDEX gate_queue_order ON gate_queue (gate, rank, COALESCE(requested_at, scheduled_at), scheduled_at, job_id);
 -- For nodes of 0.6.0. For store/earlier_releases.py.

@@ -5,6 +5,7 @@ firing waits for another shard. Each round reads the waiting runs of all shards,
 first, and the states of the runs with permits; writes the new permits; and then gives their runs a trigger. A node
 that dies in between leaves permits whose runs still wait: the next round, on any node, releases them. Last, unbegun
 runs that keep a higher tier waiting go back into the queue, and the next round passes on their permits.
+A run whose queue has no worker ranks behind all tiers, so that it keeps no limit from runs that can begin.
 
 A round starts on a notification, otherwise every second, and sooner while runs are waiting.
 """
@@ -16,15 +17,17 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
+from math import inf
 from typing import TypeVar
 
 from psycopg import Connection
 
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.services.periodic_service import PeriodicService
+from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey
-from tocsin.model.policy import WaitingRun
+from tocsin.model.policy import UNSERVED, WaitingRun, effective_rank
 from tocsin.runtime import crash_points
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.holders import Holders
@@ -36,6 +39,7 @@ from tocsin.store.shards.day_ranges import groups
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
+SERVED_INTERVAL = 1.0  # seconds between two reads of the queues that have a worker
 MAX_WAITING_RUNS = 200  # waiting runs read per limit and shard in one round
 MAX_GRANTED_RUNS = 1000  # the same for a limit with more free permits than that
 
@@ -48,6 +52,9 @@ class PermitGranter(PeriodicService):
         self._loops = loops
         self._settings = settings
         self._reachable: list[Shard] = []  # in this round; runs of other shards wait and keep their permits
+        self._served: frozenset[str] = frozenset()
+        self._served_at = -inf
+        self._ranked_for: dict[str, frozenset[str]] = {}  # the served queues in each team's last round
 
     def run_round(self) -> float | None:
         """Grant the permits that are free."""
@@ -83,11 +90,16 @@ class PermitGranter(PeriodicService):
 
     def _grant(self, namespace: str, limit_keys: set[str]) -> bool:
         """Grant the free permits of a team; return whether another round may grant more."""
+        served = self._served_queues()
+        if self._restore_ranks(namespace, limit_keys, served):
+            return True
         home_partition = permits.home_of(namespace)
         held = self._run_at(home_partition, lambda conn: permits.held(conn, namespace))
-        holders = Holders(held, self._read(queue.states, [permit.key for permit in held]))
+        holders = Holders(held, self._read(queue.states, [permit.key for permit in held]), served)
         starts = holders.changed_starts(self._read(queue.starts, holders.rated_runs(), by_day=True))
         waiting = self._next_runs(limit_keys, holders)
+        if self._correct_ranks(waiting, served):
+            return True
         waiting.sort(key=lambda run: (run.requested_at, run.key.scheduled_at, run.key.job_id))
         candidates = holders.candidates(waiting)
         quota = self._settings.policy.quota_of(namespace)
@@ -107,8 +119,6 @@ class PermitGranter(PeriodicService):
         refused = [run for run in candidates if run.key not in granted and not run.has_permit]
         if self._displace(namespace, holders, refused) or self._pass_stalled(namespace, holders, refused):
             return True
-        if self._pass_unserved(holders, refused):
-            return True
         return len(granted) >= MAX_WAITING_RUNS and not refused
 
     def _pass_stalled(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
@@ -124,30 +134,35 @@ class PermitGranter(PeriodicService):
             return False
         return self._withdraw(dict.fromkeys(stalled, limit_key), to_end=True)
 
-    def _pass_unserved(self, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
-        """Send runs without a worker to the end of the queue of a shared rate; return whether there were any.
-
-        Runs that only wait for a slot keep their permits, or none would begin while that wait exceeds a minute.
-        """
-        rates = {run.limit_key for run in refused if run.per_minute is not None}
-        unused = {
-            permit.key: permit.limit_key
-            for permit in holders.unused_for_a_minute()
-            if permit.limit_key in rates
-        }
+    def _served_queues(self) -> frozenset[str]:
+        """Return the queues that have a worker; none if they are unknown."""
         first_shard = self._settings.shards.shards[0]
-        if not unused or first_shard not in self._reachable:
-            return False
-        if (served := self._run_in(first_shard, stuck.served_queues)) is None:
-            return False
-        queues = self._read(queue.queues_of, [*unused, *(run.key for run in refused)])
-        needed = {run.limit_key for run in refused if queues.get(run.key) in served}
-        unserved = {
-            key: rate
-            for key, rate in unused.items()
-            if rate in needed and key in queues and queues[key] not in served
-        }
-        return self._withdraw(unserved, to_end=True)
+        if clock.monotonic() - self._served_at >= SERVED_INTERVAL and first_shard in self._reachable:
+            names = self.attempt(f"shard {first_shard.name}", self._run_in, first_shard, stuck.served_queues)
+            self._served = frozenset(names or ())
+            self._served_at = clock.monotonic()
+        return self._served
+
+    def _restore_ranks(self, namespace: str, limit_keys: set[str], served: frozenset[str]) -> bool:
+        """Put runs back into their tiers once their queue has a worker again; return whether there were any."""
+        has_new_queue = not served <= self._ranked_for.get(namespace, frozenset())
+        if has_new_queue and self._rerank(limit_keys, served, UNSERVED):
+            return True
+        self._ranked_for[namespace] = served
+        return False
+
+    def _correct_ranks(self, waiting: Sequence[WaitingRun], served: frozenset[str]) -> bool:
+        """Rank the queues anew in which one of these runs has the wrong rank; return whether any rank has changed."""
+        misplaced = [
+            run for run in waiting if served and run.rank != effective_rank(run.rank, run.queue, served)
+        ]
+        return bool(misplaced) and self._rerank(
+            {run.limit_key for run in misplaced}, served, min(run.rank for run in misplaced)
+        )
+
+    def _rerank(self, limit_keys: set[str], served: frozenset[str], first: int) -> bool:
+        rerank = partial(queue.rerank, limits=limit_keys, served=served, first=first)
+        return sum(self._run_in(shard, rerank) for shard in self._reachable) > 0
 
     def _displace(self, namespace: str, holders: Holders, refused: Sequence[WaitingRun]) -> bool:
         """Send the unbegun runs back into the queue that keep higher tiers waiting; return whether there were any."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -248,6 +248,16 @@ def admit_requested(limit: Limit, active: int, count: int) -> list[Admission]:
     return [Admission.QUEUED if number < room else Admission.WAITING for number in range(count)]
 
 
+UNSERVED = len(Tier)  # added to the rank of a run without a worker, which then waits behind all tiers
+
+
+def effective_rank(rank: int, queue: str | None, served: Collection[str]) -> int:
+    """Return the rank of a run in this queue. Without any served queue, no run has to let others pass."""
+    if rank < 0:  # a retry
+        return rank
+    return rank % UNSERVED + (UNSERVED if served and queue not in served else 0)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitingRun:
     """Run that has not begun its attempt under a concurrency limit; None means that there is no such limit."""
@@ -257,7 +267,8 @@ class WaitingRun:
     most: int | None  # maximum concurrent runs under the limit
     per_minute: int | None  # maximum starts per minute under the limit
     requested_at: datetime  # for the run of a job, its scheduled time
-    rank: int = Tier.DEFAULT.rank  # of its tier
+    rank: int = Tier.DEFAULT.rank  # of its tier; see `effective_rank`
+    queue: str | None = None  # from which a worker takes it
     ticket: int | None = None  # identifies its place in the queue
     has_permit: bool = False  # a retry, which waits only for the rate
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 
 from tocsin.ids import RunKey
-from tocsin.model.policy import WaitingRun
-from tocsin.model.status import Tier
+from tocsin.model.policy import UNSERVED, WaitingRun, effective_rank
 from tocsin.store.concurrency.permits import Permit
 from tocsin.store.concurrency.queue import HolderState, Starts
 
@@ -17,8 +16,11 @@ from tocsin.store.concurrency.queue import HolderState, Starts
 class Holders:
     """Runs with permits. A run without a state is in an unreachable shard, and keeps its permit."""
 
-    def __init__(self, held: Sequence[Permit], states: Mapping[RunKey, HolderState]) -> None:
+    def __init__(
+        self, held: Sequence[Permit], states: Mapping[RunKey, HolderState], served: Collection[str] = ()
+    ) -> None:
         self._held = held
+        self._served = served
         self.ended: list[Permit] = []
         # Tickets of the runs whose node has died between the grant and the release.
         self.unreleased: dict[RunKey, int | None] = {}
@@ -40,7 +42,7 @@ class Holders:
             self.ended.append(permit)
         elif state.ticket is None:
             if state.unbegun_rank is not None:
-                self._unbegun[permit] = state.unbegun_rank
+                self._unbegun[permit] = effective_rank(state.unbegun_rank, state.queue, self._served)
         elif state.ticket == permit.ticket or (permit.ticket is None and not state.has_begun):
             self.unreleased[permit.key] = state.ticket
         elif state.has_begun:
@@ -56,7 +58,7 @@ class Holders:
 
     def count_before(self, run: WaitingRun) -> int:
         """Return the number of permits of the run's limit that it cannot take over."""
-        lower = sum(self._unbegun_counts[run.limit_key, tier.rank] for tier in Tier if tier.rank > run.rank)
+        lower = sum(self._unbegun_counts[run.limit_key, rank] for rank in range(run.rank + 1, 2 * UNSERVED))
         return self._live[run.limit_key] - lower
 
     def below(self, waiting: Sequence[WaitingRun], *, across_limits: bool) -> dict[Permit, int]:
@@ -82,10 +84,6 @@ class Holders:
         stalled_jobs = {key.job_id for key in old}
         ranks = {run.rank for run in waiting if run.key.job_id not in stalled_jobs}
         return [key for key, rank in old.items() if rank in ranks]
-
-    def unused_for_a_minute(self) -> list[Permit]:
-        """Return the old permits whose runs still wait for a worker."""
-        return [permit for permit in self._unbegun if permit.is_old]
 
     def rated_runs(self) -> list[RunKey]:
         """Return the runs whose starts a rate counts."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
@@ -17,6 +17,8 @@ from tocsin.store.shards.arrays import array, text_array
 from tocsin.store.shards.day_ranges import Days
 from tocsin.store.shards.wakeups import NOTIFY
 from tocsin.store.transitions import queueing
+
+MAX_RERANKED_RUNS = 2000  # of one limit, in one statement
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +57,7 @@ class HolderState(NamedTuple):
     has_begun: bool
     unbegun_rank: int | None  # of its tier, if it is queued for its first attempt
     job_limit_key: str | None = None  # of such a run's job; an edit may have changed it
+    queue: str | None = None  # of such a run; see `stuck.ServedQueues`
 
 
 class Starts(NamedTuple):
@@ -87,9 +90,8 @@ def waiting_runs(conn: Connection) -> list[WaitingRuns]:
 def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datetime | None = None) -> Heads:
     """Return the first runs that wait for each of these limits, without those created after `created_by`."""
     result = Heads(waiting=[], gone=[], shortened=set())
-    for limit_key, job, at, most, per_minute, waits, created_at, requested_at, rank, ticket in conn.execute(
-        sql.HEADS, (list(limits), limit)
-    ).fetchall():
+    for row in conn.execute(sql.HEADS, (list(limits), limit)).fetchall():
+        limit_key, job, at, most, per_minute, waits, created_at, requested_at, rank, ticket, queue = row
         key = RunKey(job, to_micros(at))
         if not waits:
             result.gone.append(key)
@@ -104,6 +106,7 @@ def heads(conn: Connection, limits: Sequence[str], limit: int, created_by: datet
                     requested_at=requested_at,
                     rank=rank,
                     ticket=ticket,
+                    queue=queue,
                 )
             )
     return result
@@ -121,10 +124,15 @@ def limits_of(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, tuple[in
     return {RunKey(job, to_micros(at)): (most, per_minute) for job, at, most, per_minute in rows}
 
 
-def queues_of(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, str]:
-    """Return the queues of live runs, in the form of `stuck.ServedQueues`."""
-    rows = conn.execute(sql.QUEUES, tuple(arguments(runs).values())).fetchall()
-    return {RunKey(job, to_micros(at)): name for job, at, name in rows}
+def rerank(conn: Connection, limits: Collection[str], served: Collection[str], first: int) -> int:
+    """Correct the ranks of the first runs from this rank on; return the number of changes."""
+    parameters = {
+        "limit_keys": list(limits),
+        "served": list(served),
+        "first": first,
+        "limit": MAX_RERANKED_RUNS,
+    }
+    return conn.execute(sql.RERANK.encode(), parameters).rowcount
 
 
 def starts(conn: Connection, runs: Sequence[RunKey]) -> dict[RunKey, Starts]:

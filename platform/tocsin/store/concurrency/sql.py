@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tocsin.model.policy import UNSERVED
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.live_lookup import live_run_of
 from tocsin.store.run_sql.routing import MAX_RUNNING, PER_MINUTE, QUEUE, TICKET, rank_of
@@ -43,7 +44,7 @@ IS_ACTIVE = "(r.finished_at IS NULL AND (r.status = 'queued' OR r.started_at IS 
 HEADS = f"""
 SELECT q.gate, q.job_id, q.scheduled_at, {MAX_RUNNING}, {PER_MINUTE},
        (r.status IN ('waiting', 'scheduled') AND r.reason = 'limit' OR {IS_ACTIVE}) IS TRUE, r.created_at,
-       coalesce(q.requested_at, q.scheduled_at), q.rank, q.ticket
+       coalesce(q.requested_at, q.scheduled_at), q.rank, q.ticket, {QUEUE}
 FROM unnest(%s::text[]) AS g (limit_key)
 CROSS JOIN LATERAL (
     SELECT *, {TICKET} AS ticket FROM gate_queue q WHERE q.gate = g.limit_key AND NOT EXISTS (
@@ -77,7 +78,9 @@ SELECT k.job_id, k.scheduled_at,
        CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN {rank_of("r.tier")} END,
        CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} AND r.own IS NULL THEN (
            SELECT j.namespace || '/' || coalesce(j.gate, '') FROM jobs j
-           WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id) END
+           WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id) END,
+       CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN (
+           SELECT {QUEUE} FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id) END
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
 LEFT JOIN {live_run_of("k")} r ON true
 LEFT JOIN gate_queue q ON q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
@@ -91,12 +94,27 @@ CROSS JOIN {live_run_of("k")} r
 CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
 """
 
-# Index: runs_pkey, jobs_pkey.
-QUEUES = f"""
-SELECT k.job_id, k.scheduled_at, {QUEUE}
-FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
-CROSS JOIN {live_run_of("k")} r
-CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id LIMIT 1) j
+# Index: gate_queue_order, gate_queue_pkey, runs_pkey, jobs_pkey. Cost: `limit` rows per concurrency limit. Corrects
+# the ranks of the first runs from the rank `first` on, by whether their queues are served.
+RERANK = f"""
+WITH ranked AS MATERIALIZED (
+    SELECT q.partition_id, q.job_id, q.scheduled_at, q.rank AS old_rank,
+           mod(q.rank, {UNSERVED}) + CASE WHEN {QUEUE} = ANY(%(served)s::text[]) THEN 0 ELSE {UNSERVED} END AS new_rank
+    FROM unnest(%(limit_keys)s::text[]) AS g (limit_key)
+    CROSS JOIN LATERAL (
+        SELECT * FROM gate_queue q WHERE q.gate = g.limit_key AND q.rank >= %(first)s
+        ORDER BY {queue_order("q")} LIMIT %(limit)s
+    ) q
+    CROSS JOIN {live_run_of("q")} r
+    CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = q.partition_id AND j.job_id = q.job_id LIMIT 1) j
+), locked AS MATERIALIZED (
+    SELECT k.* FROM ranked k CROSS JOIN LATERAL (
+        SELECT FROM gate_queue q WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id
+          AND q.scheduled_at = k.scheduled_at AND q.rank = k.old_rank FOR UPDATE SKIP LOCKED
+    ) q WHERE k.new_rank <> k.old_rank
+)
+UPDATE gate_queue q SET rank = k.new_rank FROM locked k
+WHERE q.partition_id = k.partition_id AND q.job_id = k.job_id AND q.scheduled_at = k.scheduled_at
 """
 
 # Index: runs_pkey of the scheduled days; attempts_pkey for a run that is repeated. Returns the `Starts` of runs.

@@ -858,7 +858,7 @@ gate_queue = Table(
     Column("gate", Text, nullable=False),  # key of the limit: `team/concurrency key`, or `team/` for a quota
     Column("requested_at", Instant),  # gives the place in the queue; NULL: the scheduled time
     Column("due_at", Instant),  # start of the wait; NULL: the scheduled time
-    # Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun.
+    # Rank of the run's tier, from 0 for `critical`; -1 for a run that has begun; 3 more without a worker.
     Column("rank", SmallInteger),
     PrimaryKeyConstraint("partition_id", "job_id", "scheduled_at"),
     Index(

@@ -123,7 +123,7 @@ def test_run_with_a_key_waits_and_continues_with_its_permit(bench: Bench) -> Non
 
     bench.conn.execute(f"{set_status('succeeded')} WHERE job_id = %s", (jobs[0],))
     held = permits.held(bench.conn, "default")
-    assert queue.states(bench.conn, [first]) == {first: (True, None, False, None, None)}
+    assert queue.states(bench.conn, [first]) == {first: (True, None, False, None, None, None)}
     assert permits.grant_next(bench.conn, "default", held, waiting[1:], None) == [waiting[1].key]
 
 
@@ -313,37 +313,36 @@ def test_run_without_a_worker_does_not_keep_the_rate_of_its_team(
 
 
 @pytest.mark.parametrize(
-    ("served_pools", "expected"),
-    [
-        (["second"], ["waiting", "queued"]),
-        (["first", "second"], ["queued", "waiting"]),
-        ([], ["queued", "waiting"]),
-    ],
-    ids=["one pool without a worker", "busy workers", "no worker"],
+    ("concurrency", "quota"),
+    [({"key": "api", "perMinute": 1}, "{}"), ({"key": "api", "max": 1}, "{}"), ({}, "{runsAtOnce: 1}")],
+    ids=["rate", "max", "quota"],
 )
-def test_run_without_a_worker_does_not_keep_a_shared_rate(
-    bench: Bench, database_url, served_pools, expected
+def test_runs_without_a_worker_let_others_pass_and_keep_their_order(
+    bench: Bench, database_url, tmp_path, monkeypatch, concurrency, quota
 ) -> None:
-    settings = Settings(database_url=database_url)
-    jobs = [due(bench, key="api", perMinute=1) for _ in range(2)]
-    for job, pool in zip(jobs, ("first", "second"), strict=True):
-        bench.conn.execute("UPDATE jobs SET pool = %s WHERE job_id = %s", (pool, job))
+    monkeypatch.setattr("beatshard.services.permits.SERVED_INTERVAL", 0)
+    monkeypatch.setattr("beatshard.services.permits.MAX_WAITING_RUNS", 2)
+    (policy := tmp_path / "policy.yaml").write_text(f"quotas: {{default: {quota}}}")
+    settings = Settings(database_url=database_url, policy_file=str(policy))
+    *abandoned, healthy, later = [due(bench, **concurrency) for _ in range(7)]
+    bench.conn.execute("UPDATE jobs SET pool = 'gpu' WHERE job_id = ANY(%s)", (abandoned,))
+    bench.conn.execute("UPDATE jobs SET tier = 'batch' WHERE job_id = ANY(%s)", ([healthy, later],))
     bench.conn.execute(
-        "INSERT INTO workers (worker_id, tiers, queues, slots, expires_at) VALUES ('w', '{default}', %s, 1, 'infinity')",
-        ([f"tocsin.default.{pool}" for pool in served_pools],),
+        "INSERT INTO workers (worker_id, tiers, slots, expires_at) VALUES ('w', '{batch}', 1, 'infinity')"
     )
     loop = FakeLoop(settings.shards.shards[0], {permits.home_of("default"): 1})
 
-    def statuses() -> list[str]:
-        with closing(PermitGranter([loop], settings)) as granter:
-            for _ in range(3):
-                fired(bench)
-                granter.run_round()
-        return [status for job in jobs for (status,) in bench.runs(job, "status")]
+    def queued_jobs(*served: str) -> list[Any]:
+        bench.conn.execute("UPDATE workers SET queues = %s", ([f"tocsin.{name}" for name in served],))
+        for _ in range(8):
+            fired(bench, teams=[] if concurrency else ["*"])
+            granter.run_round()
+        return [job for job in (*abandoned, healthy, later) if bench.runs(job, "status") == [("queued",)]]
 
-    assert statuses() == ["queued", "waiting"]
-    bench.conn.execute("UPDATE permits SET granted_at = granted_at - interval '61 s'")
-    assert statuses() == expected
+    with closing(PermitGranter([loop], settings)) as granter:
+        assert queued_jobs() == abandoned[:1]
+        assert queued_jobs("batch") == [healthy]
+        assert queued_jobs("batch", "default.gpu") == abandoned[:1]
 
 
 def test_run_that_the_previous_release_adds_to_the_queue_has_the_rank_of_its_tier(bench: Bench) -> None:
