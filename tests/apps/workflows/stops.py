@@ -192,3 +192,25 @@ async def retried_in_code(tag: str, items: list[str], request: str) -> None:
             has_failed |= is_last
     if has_failed:
         raise RuntimeError("items were skipped")
+
+
+@activity
+def provision(tag: str, identifier: str) -> None:
+    calls = Ledger(f"{tag}-calls")
+    calls.add("call")
+    if len(calls.lines()) == 1:
+        raise PermanentError("the service is down")
+    Ledger(tag).add(identifier)
+
+
+@durable
+async def resources(tag: str) -> None:
+    """Create two resources, which only a random ID tells apart."""
+    created = 0
+    await check(tag, 1)
+    for _ in range(2):
+        with suppress(ActivityError):
+            await provision(tag, str(workflow.uuid4()))
+            created += 1
+    if created < 2:
+        raise RuntimeError("resources were skipped")

@@ -181,6 +181,15 @@ def test_failed_try_is_not_repeated_after_a_later_one_has_succeeded(incidents, r
     assert sorted(incidents.ledger("order").lines()) == items
 
 
+def test_item_that_looks_like_a_try_runs_by_its_name_and_a_reset_to_an_event_draws_anew(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "resources")
+    assert repair(incidents, "order", repeatFailed=True, repeat=["workflows.stops.provision"]) is None
+    assert len(incidents.ledger("order").lines()) == 2
+    assert repair(incidents, "order", event=3) is None
+    assert len(set(incidents.ledger("order").lines())) == 4
+
+
 def test_repair_stops_if_nothing_relates_a_number_to_its_item(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "invoices", True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 
 from pydantic import Field
@@ -75,7 +76,7 @@ def reset(call: Call) -> ApiResponse:
         raise invalid(
             f"#/{name}", "conflicting_fields", f"event and {name} are both set", "keep one of the two"
         )
-    plan = Plan() if body.event else _plan(call, repeats_failed=body.repeat_failed)
+    plan = Plan() if body.event else _plan(call, repeats_failed=body.repeat_failed, named=body.repeat)
     fields = _lists(plan)
     if plan.failed:
         names = ", ".join(sorted({calls["name"] for calls in fields["failed_calls"]}))
@@ -97,10 +98,10 @@ def reset(call: Call) -> ApiResponse:
     return at_run(call, work, call.idempotent)
 
 
-def _plan(call: Call, *, repeats_failed: bool) -> Plan:
+def _plan(call: Call, *, repeats_failed: bool, named: Sequence[str] = ()) -> Plan:
     """Return the plan, from transactions of its own, because children can be in other shards."""
     run = at_run(call, call.read_run, call.transaction)
-    plan = repair_plans.read(call.settings.shards, run.key, repeats_failed=repeats_failed)
+    plan = repair_plans.read(call.settings.shards, run.key, repeats_failed=repeats_failed, named=named)
     if repeats_failed:
         return replace(plan, repeated=[*plan.repeated, *plan.failed], failed=[])
     return plan if run.row.status == RunStatus.FAILED else replace(plan, failed=[])

@@ -54,6 +54,7 @@ class Plan:
     failed_requests: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
     finished: list[PlannedCall] = field(default_factory=list)  # after the failure
     withheld: list[PlannedCall] = field(default_factory=list)  # by the last repair
+    named: Collection[str] = ()  # functions that the operator allows to run again
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +70,9 @@ class _Workflow:
 _Previews = dict[RunKey, tuple[_Workflow, Preview]]
 
 
-def read(shards: ShardMap, key: RunKey, *, repeats_failed: bool) -> Plan:
+def read(shards: ShardMap, key: RunKey, *, repeats_failed: bool, named: Collection[str] = ()) -> Plan:
     """Return the plan. It has the failed calls with `repeats_failed`, and if the repair would repeat no call."""
-    plan = Plan()
+    plan = Plan(named=named)
     waiting = [_Workflow(key)]
     visited = set[RunKey]()
     previews: _Previews = {}
@@ -149,7 +150,7 @@ def _examine(plan: Plan, workflow: _Workflow, preview: Preview) -> list[_Workflo
     ]
     calls = [call for call in (*preview.calls, *preview.unreached) if "withheld" not in call]
     # Code that retries by itself has made a failed call again, and only the last of these calls counts.
-    last_calls = last_tries(calls, preview.inputs)
+    last_calls = last_tries(calls, preview.inputs, plan.named)
     children = []
     for call in calls:
         path = (*workflow.path, (workflow.key, call))

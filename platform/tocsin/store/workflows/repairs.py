@@ -130,7 +130,7 @@ class Preview:
     unreached: list[Call] = field(default_factory=list)  # of earlier runs
     first_step: int = 0
     is_prepared: bool = False  # its script is stored, so it keeps its failed calls
-    inputs: list[Any] = field(default_factory=list)  # data of the start and of the messages
+    inputs: list[Any] = field(default_factory=list)  # data of the start, the messages and the side effects
 
 
 def lock(conn: Connection, key: RunKey) -> str | None:
@@ -185,6 +185,7 @@ def preview(conn: Connection, key: RunKey) -> Preview:
     inputs = [
         step.input.data for step in steps if step.input.kind in (Kind.STARTED, Kind.CONTINUED, *MESSAGES)
     ]
+    inputs += [event.data for step in steps for event in step.decisions if event.kind is Kind.NOTED]
     return Preview(calls, continued, unreached, first, inputs=inputs)
 
 

@@ -367,6 +367,8 @@ class Execution(Decisions):
             event = replace(event, data=without(event.data, "uuids"))
         if not self._answers.is_repair:
             self.mailbox.mark_signals(event)
+            if event.kind is Kind.RESET and "calls" not in event.data and self.rules.reseeds_at_reset:
+                event = replace(event, data=event.data | {"seed": self.own_run_id})
         self._count(event)
         self._apply(event)
         self._resolve_doubts()
@@ -626,6 +628,8 @@ class Execution(Decisions):
             unreached = (call for call in reset.get("calls", ()) if "seq" not in call)
             self.earlier_calls = EarlierCalls(unreached, self._classes, self.readings)
             self._has_own_seeds = "ownSeeds" in reset
+        if "seed" in reset:
+            self._numbers.restart(reset["seed"])
         self.run_id = reset.get("to", self.own_run_id)
         self.deadline = _time_of(reset.get("deadline"))
 

@@ -45,6 +45,11 @@ class RandomNumbers:
             self._main_state = self.generator.getstate()
             self.generator.seed(f"{self._seed}/{seed}")
 
+    def restart(self, seed: str) -> None:
+        """Replace the main sequence."""
+        self.switch(seed)
+        self._main_state = None
+
     @contextmanager
     def restored(self) -> Iterator[None]:
         """Undo the draws of the code inside."""

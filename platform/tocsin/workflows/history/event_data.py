@@ -105,6 +105,7 @@ Reset = TypedDict(
         "timers": Json,
         "repeat": list[int],
         "open": bool,
+        "seed": str,  # of the random numbers after a reset to an event
         "ownSeeds": bool,  # see `alignment`
     },
     total=False,

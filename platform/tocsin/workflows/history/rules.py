@@ -73,6 +73,7 @@ class Rules:
         self.guards_masked_secrets = since_7  # a secret in a result arrives with asterisks as its value
         self.reads_own_types = since_7  # serializers apply only in models; a subclass of `str` is unreadable
         self.distinguishes_objects = since_7  # a method has one name for all subclasses and objects
+        self.reseeds_at_reset = since_7  # after `reset --event`, other work gets the old run's random numbers
 
 
 CURRENT_RULES = Rules(7)
