@@ -180,6 +180,9 @@ def test_tasks_wait_for_the_end_of_a_broker_outage_without_using_an_attempt(shop
             shop.start_job("echo", f"job{number}", retryPolicy={"maxAttempts": 1}) for number in range(20)
         ]
         wait_for_runs(shop, 21, "finished_at IS NULL AND error LIKE 'the broker did not take%'")
+        shop.platform.wait(
+            lambda: "Waiting, because the broker" in shop.platform.client.get(f"/runs/{jobs[0]}/why").text
+        )
         relay.lead_to(port)
         assert {shop.platform.wait_for_end(job)["status"] for job in jobs} == {"succeeded"}
         assert step.result(PATIENCE) == 7

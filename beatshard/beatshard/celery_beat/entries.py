@@ -267,6 +267,7 @@ def _field(values: Collection[int], original: Any, full: range) -> str:
         return "*"
     if isinstance(original, str) and _STAR.fullmatch(original):
         step = int(original.partition("/")[2] or 1)
-        if {number for number in full if (number - full.start) % step == 0} == set(values):
+        # Celery reads `*/60` as the first value, while tocsin refuses a step that is larger than its range.
+        if step < len(full) and set(full[::step]) == set(values):
             return original
     return ",".join(map(str, sorted(values)))

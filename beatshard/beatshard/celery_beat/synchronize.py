@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -21,6 +21,7 @@ from sqlalchemy import Connection, text
 from sqlalchemy.exc import DataError
 
 from beatshard.celery_beat.entries import SOURCE
+from tocsin import clock
 from tocsin.config.shard_map import Shard, ShardMap
 from tocsin.errors import ConflictError, InvalidError, NotFoundError
 from tocsin.ids import partition_of_name
@@ -33,6 +34,7 @@ from tocsin.store.jobs import Job, JobRef, listing
 from tocsin.store.shards import transactions
 from tocsin.store.shards.partition_locations import PartitionMovedError
 
+_OVERDUE_DELAY = timedelta(seconds=5)  # so that the time is still ahead when its edit is stored
 _PAGE = 500  # jobs in one statement
 # Index: jobs_deleted_name.
 _DELETED = text("""
@@ -265,7 +267,17 @@ def _merged(stored: dict[str, Any], document: JobDocument) -> dict[str, Any]:
     schedule = new["schedule"] or {}
     if "everySec" in schedule and schedule["everySec"] == old_schedule.get("everySec"):
         schedule["anchor"] = old_schedule["anchor"]
+    elif "everySec" in schedule and "everySec" in old_schedule and old_schedule.get("anchor"):
+        schedule["anchor"] = _first_time(old_schedule, schedule["everySec"], clock.now()).isoformat()
     return new
+
+
+def _first_time(old_schedule: dict[str, Any], seconds: float, now: datetime) -> datetime:
+    """Return the first time of a changed interval, which Celery counts from the last time of the old one."""
+    since_last = (now - datetime.fromisoformat(old_schedule["anchor"])) % timedelta(
+        seconds=old_schedule["everySec"]
+    )
+    return max(now - since_last + timedelta(seconds=seconds), now + _OVERDUE_DELAY).replace(microsecond=0)
 
 
 def remove(shards: ShardMap, namespace: str, name: str) -> int:

@@ -20,6 +20,7 @@ from amqp.exceptions import FrameSyntaxError, MessageNacked, RecoverableConnecti
 from amqp.method_framing import frame_writer
 from amqp.serialization import dumps
 from kombu.exceptions import EncodeError
+from redis.exceptions import OutOfMemoryError, ReadOnlyError, ResponseError
 
 from tocsin.config import topology
 
@@ -124,7 +125,13 @@ class RedisPipeline(Pipeline):
         self._write, channel._put = channel._put, self._put
 
     def probe(self) -> None:
-        topology.check_redis_primary(self.channel)
+        try:
+            # The key does not exist, so nothing is written. A full server refuses the command nevertheless.
+            self.channel.client.lpushx("tocsin-probe", "")
+        except (OutOfMemoryError, ReadOnlyError):
+            raise
+        except ResponseError:  # the user has only the rights that kombu needs
+            topology.check_redis_primary(self.channel)
 
     def confirm(self) -> None:
         if not self._error_handlers:

@@ -49,6 +49,7 @@ from tocsin.model.delivery import INQUIRY_SECONDS
 from tocsin.model.status import Reason
 from tocsin.model.tasks.celery_task import (
     MISSED_IN_OUTAGE,
+    NOT_TAKEN,
     ROW_JOB,
     ROW_NAME,
     CeleryTask,
@@ -459,7 +460,7 @@ def _is_tracked(task: StoredStep | CeleryTask) -> bool:
 
 def _refused_by_broker(claimed: Claimed, task: StoredStep | CeleryTask, error: BrokerError) -> Outcome:
     """Return a failure, or let a tracked task wait for the end of an outage without using an attempt."""
-    problem = f"the broker did not take the message: {error}"
+    problem = f"{NOT_TAKEN}: {error}"
     if (
         _is_tracked(task)
         and isinstance(error, BrokerOutageError)

@@ -33,11 +33,11 @@ def variants(count: int) -> list[dict[str, Any]]:
     """Generate realistic crontab arguments from a fixed seed."""
     dice = random.Random(3)
     fields = {
-        "minute": ["*", "*/7", "*/15", "0", "5,35", "10-20", "*/20,3", "1-59/2", 30],
-        "hour": ["*", "*/6", "0", "9-17", "*/3,8-17", "22,23", 4],
-        "day_of_month": ["*", "1", "1-7", "15,31", "*/2", "28-31", "2-30/3"],
-        "month_of_year": ["*", "*/3", "1,6", "3-5", "2"],
-        "day_of_week": ["*", "mon", "mon-fri", "sun", "0,6", "thu,fri", "*/2", "1-5"],
+        "minute": ["*", "*/7", "*/60", "*/120", "*/15", "0", "5,35", "10-20", "*/20,3", "1-59/2", 30],
+        "hour": ["*", "*/6", "*/24", "0", "9-17", "*/3,8-17", "22,23", 4],
+        "day_of_month": ["*", "1", "1-7", "15,31", "*/2", "*/31", "28-31", "2-30/3"],
+        "month_of_year": ["*", "*/3", "*/12", "1,6", "3-5", "2"],
+        "day_of_week": ["*", "mon", "mon-fri", "sun", "0,6", "thu,fri", "*/2", "*/7", "1-5"],
     }
     return [{name: dice.choice(choices) for name, choices in fields.items()} for _ in range(count)]
 

@@ -84,3 +84,20 @@ def test_many_jobs_are_created_together_and_count_from_the_start(database_url: s
         assert conn.execute("SELECT count(DISTINCT xmin::text) FROM jobs").fetchone() == (3,)
         first_times = conn.execute("SELECT DISTINCT scheduled_at FROM triggers").fetchall()
     assert first_times == [(started_at + timedelta(seconds=10),)]
+
+
+@pytest.mark.parametrize(("new_days", "expected"), [(6, timedelta(days=1)), (4, timedelta(seconds=5))])
+def test_changed_interval_counts_from_the_last_time(database_url: str, new_days, expected) -> None:
+    shards = parse_shards(database_url)
+    now = datetime.now(UTC)
+
+    def deploy(days: int, anchor: datetime) -> None:
+        schedule = {"everySec": days * 86_400, "anchor": anchor.isoformat()}
+        document = entry("beat.a", "shop").document() | {"schedule": schedule}
+        synchronize(shards, "default", "shop", [JobDocument.model_validate(document)])
+
+    deploy(7, now - timedelta(days=12))
+    deploy(new_days, now)
+    with connect(database_url) as conn:
+        [(first_time,)] = conn.execute("SELECT scheduled_at FROM triggers WHERE kind = 'schedule'")
+    assert abs(first_time - now - expected) < timedelta(hours=1)
