@@ -19,6 +19,7 @@ from tocsin.ids import RunKey
 from tocsin.model.explain import skipped
 from tocsin.model.responses import Out
 from tocsin.model.status import FINAL, Overlap, Reason, RunOrigin, RunStatus
+from tocsin.model.tasks.celery_task import NOT_TAKEN
 from tocsin.model.tasks.task_kinds import worker_command
 from tocsin.model.upstream import Absence, UpstreamState
 from tocsin.model.wait import WaitCode
@@ -296,6 +297,8 @@ def _maintenance(call: Call) -> Cause | None:
 
 def _due_later(facts: _Facts, due: datetime) -> Cause:
     row = facts.run.row
+    if row.reason == Reason.RESUMED and (row.error or "").startswith(NOT_TAKEN):
+        return Cause(code=WaitCode.BACKOFF, detail=f"Waiting, because {row.error.rstrip('.')}.", until=due)
     if row.reason == Reason.RESUMED:
         detail = (
             f"Waiting for another worker: {row.error}." if row.error else "Another worker resumes the run."
@@ -390,6 +393,10 @@ def _behind_limit(call: Call, facts: _Facts, wait: WaitingRun, state: WaitState,
         detail = f"Waiting for a permit under the quota of the team {team}, which has room."
         fix = _AWAIT_TURN
     ahead = f" Runs ahead of it: {facts.runs_ahead}." if facts.runs_ahead else ""
+    if state.worker_cause(wait) == WaitCode.NO_WORKER:  # then other runs may pass it
+        without_worker = _queued(call, wait, state)
+        ahead += f" {without_worker.detail}"
+        fix += f" {without_worker.fix}"
     return Cause(code=code, detail=detail + ahead, fix=fix, since=wait.since, blocked_by=blockers)
 
 

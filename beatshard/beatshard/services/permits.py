@@ -145,17 +145,16 @@ class PermitGranter(PeriodicService):
 
     def _restore_ranks(self, namespace: str, limit_keys: set[str], served: frozenset[str]) -> bool:
         """Put runs back into their tiers once their queue has a worker again; return whether there were any."""
-        has_new_queue = not served <= self._ranked_for.get(namespace, frozenset())
-        if has_new_queue and self._rerank(limit_keys, served, UNSERVED):
+        before = self._ranked_for.get(namespace)
+        may_restore = served != before and not (served and before and served < before)
+        if may_restore and self._rerank(limit_keys, served, UNSERVED):
             return True
         self._ranked_for[namespace] = served
         return False
 
     def _correct_ranks(self, waiting: Sequence[WaitingRun], served: frozenset[str]) -> bool:
         """Rank the queues anew in which one of these runs has the wrong rank; return whether any rank has changed."""
-        misplaced = [
-            run for run in waiting if served and run.rank != effective_rank(run.rank, run.queue, served)
-        ]
+        misplaced = [run for run in waiting if run.rank != effective_rank(run.rank, run.queue, served)]
         return bool(misplaced) and self._rerank(
             {run.limit_key for run in misplaced}, served, min(run.rank for run in misplaced)
         )

@@ -252,10 +252,14 @@ UNSERVED = len(Tier)  # added to the rank of a run without a worker, which then 
 
 
 def effective_rank(rank: int, queue: str | None, served: Collection[str]) -> int:
-    """Return the rank of a run in this queue. Without any served queue, no run has to let others pass."""
+    """Return the rank of a run in this queue, as `store.concurrency.sql.RERANK` does.
+
+    Without any served queue, no run has to let others pass. Neither does a workflow, whose queue promises its order.
+    """
     if rank < 0:  # a retry
         return rank
-    return rank % UNSERVED + (UNSERVED if served and queue not in served else 0)
+    keeps_place = not served or queue in served or (queue or "").startswith("workflow/")
+    return rank % UNSERVED + (0 if keeps_place else UNSERVED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -175,6 +175,6 @@ def test_quota_is_the_cause_while_the_key_has_room(api: Api, tmp_path: Path, quo
         (cause,) = http.get(f"/runs/{run['runId']}/why").json()["causes"]
     assert (cause["code"], cause["detail"]) == (
         "team_limit",
-        f"The team default has reached its limit of {words}.",
+        f"The team default has reached its limit of {words}. No worker takes runs of tier default, pool default.",
     )
     assert len(cause["blockedBy"]) == 1

@@ -99,7 +99,8 @@ CROSS JOIN LATERAL (SELECT * FROM jobs j WHERE j.partition_id = k.partition_id A
 RERANK = f"""
 WITH ranked AS MATERIALIZED (
     SELECT q.partition_id, q.job_id, q.scheduled_at, q.rank AS old_rank,
-           mod(q.rank, {UNSERVED}) + CASE WHEN {QUEUE} = ANY(%(served)s::text[]) THEN 0 ELSE {UNSERVED} END AS new_rank
+           mod(q.rank, {UNSERVED}) + CASE WHEN cardinality(%(served)s::text[]) = 0 OR r.task_kind = 'workflow'
+               OR {QUEUE} = ANY(%(served)s::text[]) THEN 0 ELSE {UNSERVED} END AS new_rank
     FROM unnest(%(limit_keys)s::text[]) AS g (limit_key)
     CROSS JOIN LATERAL (
         SELECT * FROM gate_queue q WHERE q.gate = g.limit_key AND q.rank >= %(first)s

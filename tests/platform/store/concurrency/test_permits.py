@@ -19,7 +19,7 @@ from tocsin.clock import from_micros
 from tocsin.config.settings import Settings
 from tocsin.ids import RunKey, partition_of
 from tocsin.model.job import JobDocument
-from tocsin.model.policy import WaitingRun, grant
+from tocsin.model.policy import WaitingRun, effective_rank, grant
 from tocsin.store.concurrency import permits, queue
 from tocsin.store.concurrency.holders import Holders
 from tocsin.store.shards import connect
@@ -342,7 +342,20 @@ def test_runs_without_a_worker_let_others_pass_and_keep_their_order(
     with closing(PermitGranter([loop], settings)) as granter:
         assert queued_jobs() == abandoned[:1]
         assert queued_jobs("batch") == [healthy]
+        assert queued_jobs() == abandoned[:1], "without any worker, all runs are in their old places"
+        assert queued_jobs("batch") == [healthy]
         assert queued_jobs("batch", "default.gpu") == abandoned[:1]
+
+
+def test_workflow_without_a_worker_keeps_its_place(bench: Bench) -> None:
+    jobs = [due(bench, key="customer", max=1) for _ in range(2)]
+    fired(bench)
+    bench.conn.execute("UPDATE runs SET task_kind = 'workflow' WHERE job_id = %s", (jobs[0],))
+    served = ["/default/other"]
+    assert queue.rerank(bench.conn, ["default/customer"], served, 0) == 1
+    waiting = queue.heads(bench.conn, ["default/customer"], 10).waiting
+    ranks = [(run.key.job_id, run.rank, effective_rank(run.rank, run.queue, served)) for run in waiting]
+    assert ranks == [(jobs[0], 1, 1), (jobs[1], 4, 4)]
 
 
 def test_run_that_the_previous_release_adds_to_the_queue_has_the_rank_of_its_tier(bench: Bench) -> None:
