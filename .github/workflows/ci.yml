@@ -65,7 +65,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [long-tests, long-chaos, split-workers, matrix-oldest, matrix-newest]
+        steps: [long-tests, long-chaos, split-workers, celery-5.6, matrix-oldest, matrix-newest]
     steps:
       - uses: actions/checkout@v6
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
