@@ -95,8 +95,14 @@ class ControlPlane(ABC):
         for service in (*self.starters, self.levels, self.upkeep, self.notifier):
             raise_failures(service)
 
+    def _close_services(self) -> None:
+        for service in (*self.starters, self.levels, self.upkeep, self.notifier):
+            service.close()
+
     def reset(self) -> None:
-        """Remove all data and set the clock back."""
+        """Remove all data and set the clock back. The services are replaced, because they keep what they have read."""
+        self._close_services()
+        self._make_services([self.loop])
         tables = self.db.execute(
             "SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r'"
             " AND relname NOT IN ('partitions', 'shard_identity', 'alembic_version') AND pg_relation_size(oid) > 0"
@@ -112,8 +118,7 @@ class ControlPlane(ABC):
         self._own(home_of("default"))
 
     def close(self) -> None:
-        for service in (*self.starters, self.levels, self.upkeep, self.notifier):
-            service.close()
+        self._close_services()
         self.db.close()
 
     def _own(self, partition: int) -> None:

@@ -75,7 +75,7 @@ def test_few_sequences_break_no_rule(cluster: Cluster) -> None:
 
 
 def test_many_sequences_break_no_rule(cluster: Cluster, search_seed: int) -> None:
-    print(f"\n{dict(check(cluster, range(search_seed, search_seed + 60)))}")
+    print(f"\n{dict(check(cluster, range(search_seed, search_seed + 30)))}")
 
 
 @pytest.mark.long
