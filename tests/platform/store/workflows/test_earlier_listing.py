@@ -113,13 +113,15 @@ def test_lists_agree_before_and_after_the_upgrade(new_database: Callable[..., st
         # The simulated worker has this release's statements, which need later columns.
         platform.database.execute(
             "ALTER TABLE runs ADD task_patches json, ADD deferred_ms int2, ADD sent_attempt int,"
-            " ADD sent_token uuid, ADD begun_attempt int, ADD delivery jsonb"
+            " ADD sent_token uuid, ADD begun_attempt int, ADD delivery jsonb;"
+            " ALTER TABLE gate_queue ADD rank smallint"
         )
         for _ in range(40):
             _change(world, chance)
         platform.database.execute(
             "ALTER TABLE runs DROP task_patches, DROP deferred_ms, DROP sent_attempt,"
-            " DROP sent_token, DROP begun_attempt, DROP delivery"
+            " DROP sent_token, DROP begun_attempt, DROP delivery;"
+            " ALTER TABLE gate_queue DROP rank"
         )
         migrate.upgrade(database)
         new = platform.api_with(**THIS_RELEASE)
