@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 from uuid import NAMESPACE_URL, UUID, uuid5
@@ -24,16 +24,42 @@ _READING = re.compile(
     r"|(?<![\d.])\d{10}\.\d{1,6}(?!\d)"  # Unix seconds with a fraction
     rf"|{_UUID.pattern}"
 )
+# Each reading has one of these, 10 to 14 characters after its start. Their first characters are rare, so a search for
+# them is many times quicker than one for `_READING`, which holds the GIL for seconds in a large value.
+_MARK = re.compile(r":\d\d:\d\d|\.(?<=\d{10}\.)|4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
+
+
+def _find_readings(text: str) -> Iterator[re.Match[str]]:
+    position = previous_end = 0
+    while mark := _MARK.search(text, position):
+        position = mark.start() + 1
+        for start in range(max(previous_end, mark.start() - 14), mark.start() - 9):
+            if match := _READING.match(text, start):
+                yield match
+                position = previous_end = match.end()
+                break
+
+
+def _replace_readings(text: str, replace: Callable[[str], str]) -> tuple[str, list[str]]:
+    """Return the text with replaced readings, and the original readings."""
+    parts, readings = [], []
+    position = 0
+    for match in _find_readings(text):
+        readings.append(match[0])
+        parts += [text[position : match.start()], replace(match[0])]
+        position = match.end()
+    return "".join([*parts, text[position:]]), readings
 
 
 def split_readings(text: str) -> tuple[str, list[str]]:
     """Return JSON text with NUL in place of all that may be a reading, and these parts."""
-    return _READING.sub("\0", text), _READING.findall(text)
+    return _replace_readings(text, lambda _: "\0")
 
 
 def with_aliases(value: Any, aliases: Mapping[str, str]) -> Any:
     """Return JSON with the earlier readings in place of their aliases."""
-    return json.loads(_READING.sub(lambda match: aliases.get(match[0], match[0]), json.dumps(value)))
+    text, _ = _replace_readings(json.dumps(value), lambda reading: aliases.get(reading, reading))
+    return json.loads(text)
 
 
 def micros_of(reading: str) -> int | None:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tocsin.clock import to_micros
 from tocsin.workflows.engine.earlier_calls import EarlierCalls
-from tocsin.workflows.engine.readings import Readings, micros_of, split_readings
+from tocsin.workflows.engine.readings import _READING, Readings, micros_of, split_readings
 from tocsin.workflows.history.events import Kind
 from tocsin.workflows.values.added_fields import RecordClasses
 
@@ -22,6 +22,17 @@ def test_each_spelling_of_a_time_is_found(time):
     spellings = [time.isoformat(), f"at {time}.", time.isoformat().replace("+00:00", "Z"), time.timestamp()]
     text, readings = split_readings(json.dumps(spellings))
     assert (text, list(map(micros_of, readings))) == ('["\0", "at \0.", "\0", \0]', [to_micros(time)] * 4)
+
+
+@given(
+    st.lists(
+        st.uuids(version=4).flatmap(lambda uuid: st.sampled_from([str(uuid), uuid.hex]))
+        | st.sampled_from([THEN.isoformat(), "2027-01-04 10:00:00", "1798884000.5"])
+        | st.text("0149af-:T .", max_size=14)
+    ).map("".join)
+)
+def test_search_by_marks_finds_the_readings_of_a_plain_search(text):
+    assert split_readings(text) == (_READING.sub("\0", text), _READING.findall(text))
 
 
 @given(st.text("0123456789-:T .Z+ae"))
