@@ -214,3 +214,26 @@ async def resources(tag: str) -> None:
             created += 1
     if created < 2:
         raise RuntimeError("resources were skipped")
+
+
+@activity
+async def await_receipts(tag: str, number: int) -> None:
+    """End once this many receipts have been sent."""
+    while len(Ledger(tag).lines()) < number:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+@durable
+async def numbered_as_completed(tag: str) -> None:
+    """After a failed call, number three items in the order in which they become ready."""
+    errors = await asyncio.gather(check(tag, 0), return_exceptions=True)
+    ready: list[int] = []
+
+    async def process(item: int) -> None:
+        await await_receipts(tag, 2 - item)
+        ready.append(item)
+        await send(tag, [f"item{item}", f"number{len(ready)}"])
+
+    await asyncio.gather(*map(process, range(3)))
+    if isinstance(errors[0], BaseException):
+        raise errors[0]

@@ -225,3 +225,10 @@ def test_child_that_has_succeeded_under_its_id_meanwhile_is_not_repaired(inciden
     assert incidents.outcome(incidents.post("", **body)["runId"]) is None
     assert repair(incidents, "order", repeat=[SEND]) is None
     assert incidents.ledger("order").lines() == ["receipt1", "alert", "receipt0,receipt1"]
+
+
+def test_reused_calls_end_in_their_original_order(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "numbered_as_completed")
+    assert repair(incidents, "order") is None
+    assert incidents.ledger("order").lines() == ["item2,number1", "item1,number2", "item0,number3"]

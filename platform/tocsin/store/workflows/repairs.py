@@ -15,6 +15,7 @@ from typing import Any
 
 from sqlalchemy import Connection, literal_column, select, text
 
+from tocsin.clock import to_micros
 from tocsin.ids import RunKey, own_run, own_run_id, parse_run_id
 from tocsin.model.policy import is_unrepeatable
 from tocsin.model.status import FINAL, Reason, RunStatus
@@ -333,9 +334,8 @@ def _requests(steps: Sequence[_Step], key: RunKey) -> tuple[dict[int, _Request],
                 request.call |= {"withheld": ""} if event.data["reason"] in REFUSALS else {}
             elif request and event.kind in ENDS_OF_REQUESTS.values() and request.ended is None:
                 request.ended = n
-                request.call |= (
-                    outcome_of(event.data) if request.dropped is None or "result" in event.data else {}
-                )
+                if (outcome := outcome_of(event.data)) and (request.dropped is None or "result" in outcome):
+                    request.call |= {"order": [to_micros(step.input.at), n]} | outcome
     for request in requests.values():
         call = earlier.pop(request.call["runId"], {})
         if call.get("reason") in REFUSALS:

@@ -42,6 +42,7 @@ from tocsin.workflows.engine.random_numbers import RandomNumbers
 from tocsin.workflows.engine.readings import Readings, with_aliases
 from tocsin.workflows.engine.repair import REFUSALS, ids_of
 from tocsin.workflows.engine.repetitions import Doubt, RepetitionGuard
+from tocsin.workflows.engine.reused_outcomes import ReusedOutcomes
 from tocsin.workflows.engine.timers import Timers
 from tocsin.workflows.errors import (
     ActivityError,
@@ -156,7 +157,7 @@ class Decisions(ABC):
         self.readings = Readings()
         self.earlier_calls = EarlierCalls((), self._classes, self.readings)
         self.guard = RepetitionGuard()
-        self._outcomes: dict[int, dict[str, Any]] = {}  # of earlier calls, not yet passed to the code
+        self._outcomes = ReusedOutcomes()
         # Cancelled requests whose ends the code waits for, by the number of the input that has cancelled them.
         self._stopping: dict[int, dict[int, StoppableFuture]] = defaultdict(dict)
         self._jumps: list[dict[str, Any]] = []  # of this step
@@ -568,7 +569,7 @@ class Decisions(ABC):
         ids.setdefault(seq, ids_of(call))
         # A script has the outcomes of its calls among its steps.
         if "reused" in ids[seq] and outcome_of(call) and not self._answers.is_repair:
-            self._outcomes[seq] = outcome_of(call)
+            self._outcomes.add(seq, outcome_of(call))
         return call
 
     def _request(

@@ -5,7 +5,7 @@ same idempotency key. The `readings` in the arguments may differ.
 
 A call is the data of its request, and:
 - `kind`; `runId`: its idempotency key, or the run of a child; `at`: the time of its request,
-- `result` or `error`, `reason`, `details`, `repeatable` and `seed`: its outcome,
+- `result` or `error`, `reason`, `details`, `repeatable`, `seed` and `order`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `after`: the `runId` of the child that it reaches through a handle,
 - `follows`: the `runId` of a call that the code makes before it; see `alignment`,
@@ -31,7 +31,7 @@ from tocsin.workflows.history.events import Kind, without
 from tocsin.workflows.values.added_fields import RecordClasses
 
 Call = dict[str, Any]
-OUTCOME = ("result", "error", "reason", "details", "type", "repeatable", "seed")
+OUTCOME = ("result", "error", "reason", "details", "type", "repeatable", "seed", "order")
 # Values of `mayRepeat`: the operator has named the function, or has asked for the failed calls.
 ALWAYS = "always"
 IF_REPEATABLE = "if_repeatable"
@@ -80,8 +80,12 @@ def text_and_readings(kind: str, request: Mapping[str, Any]) -> tuple[str, list[
 
 def seen_readings(call: Call) -> list[str]:
     """Return the readings with which a call was executed."""
+    return _as_seen(call, text_and_readings(call["kind"], call)[1])
+
+
+def _as_seen(call: Call, readings: list[str]) -> list[str]:
     aliases = call.get("aliases", {})
-    return [aliases.get(reading, reading) for reading in text_and_readings(call["kind"], call)[1]]
+    return [aliases.get(reading, reading) for reading in readings]
 
 
 def _protection(call: Call) -> tuple[str, bool, bool]:
@@ -192,7 +196,7 @@ class EarlierCalls:
             for call in self._calls.values():
                 text, readings = text_and_readings(call["kind"], call)
                 self._by_text[text].append((call, readings))
-                self._seen_readings.update(seen_readings(call))
+                self._seen_readings.update(_as_seen(call, readings))
         return self._by_text
 
     def has_had(self, reading: str) -> bool:

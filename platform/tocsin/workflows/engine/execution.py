@@ -378,15 +378,11 @@ class Execution(Decisions):
         """End the requests that repeat earlier calls with the outcomes of those."""
         events: list[Event] = []
         while self._outcomes and not self.ended:
-            outcomes = self._outcomes
-            self._outcomes = {}
-            for seq, outcome in outcomes.items():
-                if self.ended:
-                    self._outcomes[seq] = outcome
-                elif seq in self._pending:
-                    kind = ENDS_OF_REQUESTS[self._pending[seq].request.kind]
-                    at = self.now + _TICK  # each step reads its own time, which may become an alias
-                    events += self._step(Event(kind=kind, at=at, data=from_json({"seq": seq, **outcome})))
+            seq, outcome = self._outcomes.pop()
+            if seq in self._pending:
+                kind = ENDS_OF_REQUESTS[self._pending[seq].request.kind]
+                at = self.now + _TICK  # each step reads its own time, which may become an alias
+                events += self._step(Event(kind=kind, at=at, data=from_json({"seq": seq, **outcome})))
         return events
 
     def _due_before(self, event: Event) -> list[Event]:
@@ -606,11 +602,11 @@ class Execution(Decisions):
         calls = {call["seq"]: call for call in reset.get("calls", ()) if "seq" in call}
         for seq in reset.get("repeat", list(self._pending)):
             if outcome := outcome_of(calls.get(seq, {})):
-                self._outcomes[seq] = outcome
+                self._outcomes.add(seq, outcome)
             elif (pending := self._pending.get(seq)) is not None and pending.is_stopping:
-                self._outcomes[seq] = {"reason": "cancelled", "error": STOPPED}
+                self._outcomes.add(seq, {"reason": "cancelled", "error": STOPPED})
             elif pending is not None:
-                self._outcomes.pop(seq, None)
+                self._outcomes.discard(seq)
                 if "calls" not in reset:
                     self.guard.stops.pop(seq, None)
                 fields = without(pending.request.data, *(name for name in ID_FIELDS if name != "aliases"))
@@ -657,7 +653,7 @@ class Execution(Decisions):
             ):
                 self.guard.note_stopped_child(event, self._pending[event.seq].request.data["name"])
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
-                self._outcomes.pop(event.seq, None)
+                self._outcomes.discard(event.seq)
                 self.earlier_calls.just_ended = self._pending[event.seq].request.data.get("runId")
                 self._numbers.switch(event.data.get("seed"))
                 self._end(self._pending.pop(event.seq), event)

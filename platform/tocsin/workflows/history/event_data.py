@@ -79,6 +79,7 @@ class RequestEnded(Outcome, Input, total=False):
 
     seq: int
     repeatable: bool  # a repair may retry it
+    order: list[int]  # of a reused outcome: the microseconds and the step of its original end
 
 
 class Message(Arguments, Input, total=False):
