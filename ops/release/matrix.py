@@ -29,10 +29,11 @@ TESTS = (
     "e2e/test_restore.py", "e2e/test_traces.py", "platform", "tasks/http/test_runner.py", "tasks/messages/test_consumer.py",
     "tasks/workflows",
 )  # fmt: skip
-# These tests compare texts that the libraries write: pydantic's schemas, and Celery's log.
+# These tests compare pydantic's schemas, Celery's log, and an option for TLS that only newer redis-py has.
 ONLY_WITH_PINNED_VERSIONS = (
     "tests/api/openapi/test_specification.py::test_committed_documents_are_up_to_date",
     "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
+    "tests/platform/security/test_tls.py::test_redis_is_verified_like_the_other_servers",
 )
 # These tests need pydantic-ai, which excludes the oldest pydantic.
 AGENT_TESTS = (
