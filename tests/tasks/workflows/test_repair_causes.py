@@ -26,7 +26,10 @@ def _repair(incidents: Incidents, workflow: str) -> Any:
 
 
 @pytest.mark.ci_cases(
-    "refused_argument-shipped-effects8", "child_under_finally-credit-effects2", "times_out-available-effects6"
+    "refused_argument-shipped-effects8",
+    "child_under_finally-credit-effects2",
+    "times_out-available-effects6",
+    "wrong_argument_of_child-shipped-effects7",
 )
 @pytest.mark.slow
 @pytest.mark.parametrize(

@@ -613,7 +613,10 @@ class Execution(Decisions):
                 if reset.get("open") or "calls" in reset:
                     first_run = calls.get(seq, pending.request.data).get("runId")
                     fields |= from_json(key_fields(pending.request.data))
-                    fields["runId"] = first_run or own_run_id(self.run_id, seq)
+                    if first_run or "calls" not in reset:
+                        fields["runId"] = first_run or own_run_id(self.run_id, seq)
+                    elif "origin" in pending.request.data:  # a new child; the old run's `seq` was another one
+                        fields["origin"] = pending.request.data["origin"]
                 self._pending[seq] = replace(
                     pending, request=replace(pending.request, at=self.now, data=fields)
                 )
