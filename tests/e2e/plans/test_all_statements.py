@@ -31,7 +31,7 @@ SCANS = {
     "joins by key, and one pass over a table of this size is cheaper than the expected lookups": (
         "jobs.listing.partial", "runs.summary.delayed_by_team", "service_levels.reading._merged",
         "transitions.edits.ADMIT_AGAIN", "transitions.edits.RECALL", "workflows.live_histories._TASKS",
-        "runs.reading._past_attempts",
+        "runs.reading._past_attempts", "transitions.edits.UNQUEUE", "INSERT INTO old_live_runs (partition_id,",
     ),
 }  # fmt: skip
 # Statements that have no useful plan of their own, with the reason.
@@ -85,6 +85,7 @@ def test_without_statistics_no_table_is_read_repeatedly():
 
 
 @pytest.mark.long
+@pytest.mark.gate
 def test_with_statistics_no_whole_table_is_read():
     executions, _ = run_workload(has_statistics=True)
     assert wasteful(executions, WHOLE_TABLE) == {}

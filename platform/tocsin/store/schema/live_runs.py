@@ -33,7 +33,9 @@ from tocsin.store.schema import days
 from tocsin.store.schema.kept_runs import IS_LIVE_SQL
 from tocsin.store.schema.lock_timeouts import locking_transaction
 from tocsin.store.shards.arrays import array
+from tocsin.store.shards.connections import NO_JIT, transaction
 from tocsin.store.shards.day_ranges import Days
+from tocsin.store.shards.session import settings_sql
 
 # Index: old_live_runs_queued, old_live_runs_leased, old_live_runs_limited, old_live_runs_times and
 # old_live_runs_workflows serve the readers of the view.
@@ -77,6 +79,8 @@ SELECT ctid FROM {{table}} r WHERE {IS_LIVE_SQL} AND NOT EXISTS (
     SELECT FROM old_live_runs c
     WHERE (c.partition_id, c.job_id, c.scheduled_at) = (r.partition_id, r.job_id, r.scheduled_at) OFFSET 0)
 """
+# Otherwise a small `old_live_runs` is read whole for each run.
+_BY_INDEX = settings_sql({"enable_seqscan": "off", **NO_JIT}, local=True)
 # The lock makes a writer wait for the copy, which its trigger then changes.
 _COPY = f"""
 INSERT INTO old_live_runs ({", ".join(COLUMNS)})
@@ -146,7 +150,9 @@ def _wait_for_writers(conn: Connection[Any]) -> None:
 
 def _copy(conn: Connection[Any], table: str) -> None:
     for attempt in range(_TRIES):
-        rows = [ctid for (ctid,) in conn.execute(_UNCOPIED.format(table=table).encode(), prepare=False)]
+        with transaction(conn):
+            conn.execute(_BY_INDEX.encode(), prepare=False)
+            rows = [ctid for (ctid,) in conn.execute(_UNCOPIED.format(table=table).encode(), prepare=False)]
         if not rows:
             return
         if attempt:
