@@ -146,19 +146,20 @@ def test_limit_holds_for_all_shards_together(
 
 
 @pytest.mark.long
-def test_busy_team_without_any_limit_holds_up_no_team_and_no_tier(
+@pytest.mark.gate
+def test_busy_team_without_any_limit_holds_up_no_team_and_no_higher_tier(
     platform: Platform, receiver: Receiver
 ) -> None:
     platform.worker(TOCSIN_WORKER_SLOTS="4")
     platform.create("busy", f"{receiver.url}/slow?seconds=0.05")
     manual_runs.start(platform.database, 400)
-    batch = platform.create("lower-tier", f"{receiver.url}/ok", tier="batch")
+    critical = platform.create("higher-tier", f"{receiver.url}/ok", tier="critical")
     original_client, platform.client = platform.client, platform.api_with(TOCSIN_NAMESPACE="other")
     single = platform.create("single", f"{receiver.url}/ok")
     platform.node()
     platform.wait(lambda: states(platform).get("succeeded", 0) > 10)
     assert platform.wait_for_end(platform.trigger(single))["status"] == "succeeded"
     platform.client = original_client
-    assert platform.wait_for_end(platform.trigger(batch))["status"] == "succeeded"
+    assert platform.wait_for_end(platform.trigger(critical))["status"] == "succeeded"
     assert states(platform).get("queued", 0) > 200, "neither the team nor the tier waited for them"
     until(platform, {"succeeded": 402})
