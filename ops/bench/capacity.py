@@ -250,6 +250,7 @@ def _serial(values: dict[str, float]) -> str:
     rows = "".join(
         f"| {name} | {unit} | {seconds * 1e6:,.1f} µs | {_rate(1 / seconds)} | {count} | {_rate(count / seconds)} |\n"
         for name, seconds, unit, count in serial_limits(values, CLUSTERS[-1])
+        if seconds  # a small burst may send no notification
     )
     return _SERIAL.format(rows=rows, cores=CLUSTERS[-1].all_cores, spread=MAX_SPREAD)
 
