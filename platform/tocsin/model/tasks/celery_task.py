@@ -58,8 +58,8 @@ BROKER_KEY = "tocsin-broker"  # in a stored signature; earlier releases would re
 # In `non_retryable`, this class also stands for the exception of a task that has used up its own retries.
 RETRIES_EXCEEDED = "celery.exceptions.MaxRetriesExceededError"
 NOT_SENT = "not sent: "  # start of the error of a run that is too late, or whose row was just changed
-# Error of a run that the sender has cancelled by its job's catch-up policy.
 NOT_TAKEN = "the broker did not take the message"
+# Error of a run that the sender has cancelled by its job's catch-up policy.
 MISSED_IN_OUTAGE = (
     "the broker took no messages for longer than catchUp.windowSec; a newer time is sent instead"
 )
