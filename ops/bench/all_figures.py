@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+import statistics
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any
 
@@ -99,36 +100,41 @@ $ .venv/bin/python ops/bench/spread.py --rates 300 --seconds 60
 def tables(results: Results) -> str:
     """Render the page."""
     parts = [_HEAD.format(origin=origin(results)).rstrip()]
-    has_one_origin = len(_origins(results)) == 1
+    commit, machine = _main_origin(results)
     for bench, (title, description) in CHAPTERS.items():
         if bench not in results:
             continue
         result, notes = results[bench], []
         if bench in _OF_COMPONENTS:
             notes.append("This benchmark writes its load to the database or the broker itself.")
-        if not has_one_origin:
-            notes.append(f"Measured on {result['date']}, at commit {result['commit']}.")
-        if result["calibration"]:
-            notes.append(f"Calibration: {number(result['calibration'])} ms.")
+        if result["commit"] != commit:
+            notes.append(f"Measured at commit {result['commit']}.")
+        if result["machine"] != machine:
+            notes.append("Measured on another machine.")
+        notes.append(f"Calibration: {number(result['calibration'])} ms.")
         parts += [f"## {title}", " ".join([description, *notes]), *_chapter(result["figures"])]
     return "\n\n".join(parts) + "\n"
 
 
 def origin(results: Results) -> str:
-    """Describe the machine and the commit of the figures."""
-    newest = max(results.values(), key=lambda result: result["date"])
-    if len(_origins(results)) == 1:
-        source = f"All figures are from commit {newest['commit']} and one machine:"
-    else:
-        source = "The figures are from several commits or machines. The last machine had"
+    """Describe the commit and the machine of most figures."""
+    commit, machine = _main_origin(results)
+    calibration = statistics.median(result["calibration"] for result in results.values())
     return (
-        f"{source} {newest['machine']}. The *calibration* of a benchmark is the CPU time that"
-        " `report.calibration`, a fixed loop in Python, took meanwhile."
+        f"{'All' if len(_origins(results)) == 1 else 'Most'} figures are from commit {commit} and one machine:"
+        f" {machine}. The *calibration* is the CPU time of `report.calibration`, a fixed loop in Python."
+        f" Its median was {number(calibration)} ms."
     )
 
 
-def _origins(results: Results) -> set[tuple[str, str]]:
-    return {(result["commit"], result["machine"]) for result in results.values()}
+def _origins(results: Results) -> Counter[tuple[str, str]]:
+    """Count the benchmarks of each commit and machine."""
+    return Counter((result["commit"], result["machine"]) for result in results.values())
+
+
+def _main_origin(results: Results) -> tuple[str, str]:
+    [(commit_and_machine, _)] = _origins(results).most_common(1)
+    return commit_and_machine
 
 
 def _chapter(rows: list[Row]) -> Iterator[str]:

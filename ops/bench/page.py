@@ -151,7 +151,7 @@ def text(results: Results) -> str:
         rounds=results["clients"]["figures"][0]["samples"],
         jobs=number(_medians(results)["plain, burst, jobs"]),
         others=f"{others}The other figures are measured once.",
-        origin=origin(results),
+        origin=origin({bench: results[bench] for bench in (*MAIN, "size") if bench in results}),
     )
     return f"# Performance\n\n{_JOBS}{answers}{method}"
 

@@ -81,6 +81,17 @@ def test_pages_are_made_of_the_kept_figures() -> None:
     assert (ROOT / "docs/operation/capacity.md").read_text() == capacity.text(KEPT)
 
 
+def test_pages_name_figures_of_another_commit_or_machine() -> None:
+    uniform = {name: result | {"commit": "abc", "machine": "2 cores"} for name, result in KEPT.items()}
+    assert "All figures are from commit abc and one machine: 2 cores." in page.tables(uniform)
+    assert "Measured " not in page.tables(uniform)
+
+    mixed = uniform | {"streams": uniform["streams"] | {"commit": "def", "machine": "8 cores"}}
+    assert "Most figures are from commit abc and one machine: 2 cores." in page.tables(mixed)
+    assert page.tables(mixed).count("Measured at commit def. Measured on another machine.") == 1
+    assert "All figures are from commit abc" in page.text(mixed)
+
+
 def test_page_shows_the_backlog_only_with_its_figures() -> None:
     line = {"bench": "backlog", "unit": "/s", "conditions": "c", **MACHINE}
     lines = [
