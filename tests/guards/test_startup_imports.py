@@ -35,3 +35,10 @@ def test_worker_without_workflows_does_not_import_their_definitions() -> None:
     """They would take memory in every beat."""
     code = "import sys, tocsin; tocsin.Worker(); print('tocsin.workflows.definitions' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
+
+
+@pytest.mark.slow
+def test_worker_starts_without_redis_and_opentelemetry() -> None:
+    """redis-py imports OpenTelemetry, and a process that has imported it makes a span for each activity."""
+    code = "import sys, tocsin_tasks.worker; print({'redis', 'opentelemetry'} & sys.modules.keys())"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"

@@ -9,6 +9,7 @@ Weakness: the messages of the batch in which an outage begins can arrive twice, 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import nullcontext
 from itertools import takewhile
@@ -20,7 +21,6 @@ from amqp.exceptions import FrameSyntaxError, MessageNacked, RecoverableConnecti
 from amqp.method_framing import frame_writer
 from amqp.serialization import dumps
 from kombu.exceptions import EncodeError
-from redis.exceptions import OutOfMemoryError, ReadOnlyError, ResponseError
 
 from tocsin.config import topology
 
@@ -125,13 +125,15 @@ class RedisPipeline(Pipeline):
         self._write, channel._put = channel._put, self._put
 
     def probe(self) -> None:
+        from redis import ResponseError  # workers with RabbitMQ do without redis-py
+
         try:
             # The key does not exist, so nothing is written. A full server refuses the command nevertheless.
             self.channel.client.lpushx("tocsin-probe", "")
-        except (OutOfMemoryError, ReadOnlyError):
-            raise
-        except ResponseError:  # the user has only the rights that kombu needs
-            topology.check_redis_primary(self.channel)
+        except ResponseError as error:
+            if is_redis_outage(error):
+                raise
+            topology.check_redis_primary(self.channel)  # the user has only the rights that kombu needs
 
     def confirm(self) -> None:
         if not self._error_handlers:
@@ -163,6 +165,12 @@ PIPELINES: dict[str, type[Pipeline]] = {
     "amqp": AmqpPipeline,
     "redis": RedisPipeline,
 }  # by kombu's driver type
+
+
+def is_redis_outage(error: BaseException | None) -> bool:
+    """Return whether the error is from a Redis that is full or read-only."""
+    errors = sys.modules.get("redis.exceptions")  # workers with RabbitMQ do without redis-py
+    return errors is not None and isinstance(error, errors.OutOfMemoryError | errors.ReadOnlyError)
 
 
 def _raise(error: BaseException) -> None:

@@ -14,11 +14,10 @@ from amqp.exceptions import AMQPError, MessageNacked, NotFound, PreconditionFail
 from celery import Celery
 from kombu.exceptions import OperationalError
 from kombu.messaging import Producer
-from redis.exceptions import OutOfMemoryError, ReadOnlyError
 
 from tocsin.config import topology
 from tocsin.config.queues import is_amqp
-from tocsin_tasks.celery_tasks.pipelines import PIPELINES, OnError, Pipeline
+from tocsin_tasks.celery_tasks.pipelines import PIPELINES, OnError, Pipeline, is_redis_outage
 
 Check = Callable[[Mapping[str, Any]], None]
 
@@ -30,9 +29,7 @@ class BrokerError(Exception):
     def of(cls, error: BaseException) -> BrokerError:
         """Return the failure for an error of kombu or of its transport."""
         # kombu wraps the error of a declaration.
-        is_outage = any(
-            isinstance(cause, OutOfMemoryError | ReadOnlyError) for cause in (error, error.__cause__)
-        )
+        is_outage = is_redis_outage(error) or is_redis_outage(error.__cause__)
         kind = BrokerOutageError if is_outage else cls
         return kind(f"{type(error).__name__}: {error}")
 
