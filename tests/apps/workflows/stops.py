@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from itertools import count
 
 from tocsin import ActivityError, PermanentError, activity, workflow
 from workflows.effects import Ledger
@@ -183,15 +184,36 @@ def charge(tag: str, item: str, request: str) -> None:
 @durable
 async def retried_in_code(tag: str, items: list[str], request: str) -> None:
     """Try each item twice, with a new value for each try."""
+    new_value = {"uuid": workflow.uuid4, "time": workflow.now, "number": count().__next__}[request]
     has_failed = False
     for item in items:
         for is_last in (False, True):
             with suppress(ActivityError):
-                await charge(tag, item, str(workflow.uuid4() if request == "uuid" else workflow.now()))
+                await charge(tag, item, str(new_value()))
                 break
             has_failed |= is_last
     if has_failed:
         raise RuntimeError("items were skipped")
+
+
+@activity
+async def pay(tag: str, item: int, reference: str) -> None:
+    """Take effect; the payment of item 3 then hangs until the ledger is fixed."""
+    Ledger(tag).add(f"{item},{activity.info().run_id}")
+    while item == 3 and not Ledger(f"{tag}-hang").is_fixed:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+@durable
+async def payments(tag: str, reference: str) -> None:
+    """Pay the items that pass the check, each with a reference that is a number or a short random ID."""
+    paid = 0
+    for item in (1, 2, 3):
+        identifier = str(paid) if reference == "number" else workflow.uuid4().hex[:8]
+        with suppress(ActivityError):
+            await check(tag, item)
+            await pay(tag, item, identifier)
+            paid += 1
 
 
 @activity

@@ -181,6 +181,35 @@ def test_failed_try_is_not_repeated_after_a_later_one_has_succeeded(incidents, r
     assert sorted(incidents.ledger("order").lines()) == items
 
 
+def test_failed_try_with_other_arguments_stops_the_repair_if_a_later_one_has_succeeded(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "retried_in_code", ["a", "b"], "number")
+    for options in ({"repeatFailed": True}, {}):
+        error = repair(incidents, "order", **options)
+        assert "may repeat the finished call workflows.stops.charge('order', 'a', '1')" in error
+        assert incidents.ledger("order").lines() == ["a"]
+    assert repair(incidents, "order", repeatFailed=True, repeat=["workflows.stops.charge"]) is None
+    assert incidents.ledger("order").lines() == ["a", "a", "b"]
+
+
+@pytest.mark.parametrize("reference", ["number", "short_id"])
+def test_call_in_progress_keeps_its_key_or_stops_the_repair(incidents, reference):
+    incidents.worker(**APP)
+    incidents.post("", workflow="workflows.stops.payments", id="order", args=["order", reference])
+    incidents.platform.wait(lambda: len(incidents.ledger("order").lines()) == 2)
+    incidents.platform.wait(lambda: incidents.count("task_kind = 'activity' AND status = 'running'"))
+    incidents.ledger("order").fix()
+    run_id = incidents.post("/order/reset", repeatFailed=True)["runId"]
+    incidents.ledger("order-hang").fix()
+    outcome = incidents.outcome(run_id)
+    items = sorted(line.split(",")[0] for line in set(incidents.ledger("order").lines()))
+    if reference == "number":
+        assert "may repeat the unfinished call workflows.stops.pay('order', 3, '1')" in outcome
+        assert items == ["1", "3"]
+    else:
+        assert (outcome, items) == (None, ["1", "2", "3"])
+
+
 def test_item_that_looks_like_a_try_runs_by_its_name_and_a_reset_to_an_event_draws_anew(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "resources")

@@ -44,12 +44,13 @@ class Consent:
     def marked(self, call: Call, first_cause: int) -> Call:
         """Return an earlier call with `mayRepeat`, if it may. `first_cause` is the number of a step.
 
-        Failed calls do not release a call that has read random numbers, whose arguments may change by chance.
+        Failed calls do not release a call that has read random numbers, whose arguments may change by chance,
+        nor a call in progress, which the preview does not list.
         """
         if call["name"] in self.functions:
             return call | {"mayRepeat": ALWAYS}
         follows_failure = call.get("step", first_cause) >= first_cause
-        if self.repeats_failed and follows_failure and "volatile" not in call:
+        if self.repeats_failed and follows_failure and call.keys().isdisjoint({"volatile", "hasBegun"}):
             return {"mayRepeat": IF_REPEATABLE} | call
         return call
 

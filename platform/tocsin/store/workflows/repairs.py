@@ -259,7 +259,7 @@ def prepare(conn: Connection, key: RunKey, reason: str, consent: Consent) -> boo
 
 def _reopened(conn: Connection, call: Call, reason: str, consent: Consent) -> Call:
     """Return a call that an earlier repair has not reached, without the outcome that it would have got."""
-    call = without(call, *OUTCOME) | {"failed": True}
+    call = without(call, *OUTCOME) | {"failed": True, "wasCaught": True}
     if call["kind"] == Kind.CHILD_WANTED and (child := parse_run_id(call["runId"])):
         call["hasWork"] = prepare(conn, child, reason, consent)
     return call
@@ -455,7 +455,8 @@ def _add_outcomes(
             continue
         recorded = outcome_of(request.call)
         call = request.call = without(request.call, *OUTCOME) | ({"failed": True} if seq in failed else {})
-        is_requested = seq in causes.requested
+        if is_requested := seq in causes.requested:
+            call["wasCaught"] = True
         if row is not None and row.status == RunStatus.SUCCEEDED and not is_requested:
             call |= _outcome(row)
         elif call["kind"] == Kind.CHILD_WANTED:
@@ -469,6 +470,8 @@ def _add_outcomes(
         elif row.started_at is not None and is_unrepeatable(row.retry_policy):
             failure = _outcome(row) | {"error": f"{row.error} {_NOT_REPEATED}", "failed": True}
             call |= failure if row.status == RunStatus.FAILED else _INTERRUPTED
+        elif row.started_at is not None and row.status != RunStatus.FAILED and not call.get("failed"):
+            call["hasBegun"] = True
 
 
 def _outcome(row: Any) -> dict[str, Any]:

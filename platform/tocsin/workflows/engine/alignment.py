@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from tocsin.workflows.engine.earlier_calls import Call, has_effect
+from tocsin.workflows.engine.earlier_calls import Call, may_have_effect
 from tocsin.workflows.engine.repetitions import Forecast
 from tocsin.workflows.history.events import ENDS_OF_REQUESTS, Kind
 
@@ -30,7 +30,7 @@ def align(
     script: ScriptData, rehearse: Callable[[ScriptData], Forecast]
 ) -> tuple[ScriptData, dict[str, str]]:
     """Return the script with `ownSeeds` and the order of its ambiguous calls, and the `uuids` of the repair."""
-    if not any(map(has_effect, script["calls"])):
+    if not any(map(may_have_effect, script["calls"])):
         return script, {}
     best = _with_order({**script, "ownSeeds": True}, rehearse)
     if best.misses:
@@ -49,8 +49,8 @@ class _Rehearsed(NamedTuple):
 
     @property
     def misses(self) -> int:
-        """Number of finished calls that the code has not made again, or has made with other UUIDs."""
-        return sum(map(has_effect, self.forecast.unreached.remaining())) + len(self.forecast.uuids)
+        """Number of executed calls that the code has not made again, or has made with other UUIDs."""
+        return sum(map(may_have_effect, self.forecast.unreached.remaining())) + len(self.forecast.uuids)
 
 
 def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) -> _Rehearsed:

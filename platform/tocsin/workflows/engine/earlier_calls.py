@@ -10,7 +10,9 @@ A call is the data of its request, and:
 - `after`: the `runId` of the child that it reaches through a handle,
 - `follows`: the `runId` of a call that the code makes before it; see `alignment`,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
+- `wasCaught`: the code has continued after its failure, perhaps with another try,
 - `hasWork`: it is a child that has done work,
+- `hasBegun`: it is an activity that was in progress,
 - `mayRepeat`: the operator allows it to run again with other arguments.
 """
 
@@ -67,6 +69,11 @@ def has_effect(call: Call) -> bool:
     )
 
 
+def may_have_effect(call: Call) -> bool:
+    """Return whether a call would repeat work if it ran again with another idempotency key."""
+    return has_effect(call) or "hasBegun" in call
+
+
 def _function(kind: str, request: Mapping[str, Any]) -> str:
     parts = (kind, request.get("name"), request.get("task"), request.get("id"), request.get("awaited"))
     return _cached_json(parts) if parts[2] is None else sorted_json(parts)
@@ -115,7 +122,8 @@ class EarlierCalls:
                 self._predecessors.add(call["follows"])
             self._by_function[_function(call["kind"], call)][run_id] = call
             self._by_signature[call_signature(call["kind"], call)].append(call)
-            if has_effect(call) and call.get("mayRepeat") != ALWAYS and call["name"] not in _CANVAS_STEPS:
+            is_exempt = call.get("mayRepeat") == ALWAYS or call["name"] in _CANVAS_STEPS
+            if may_have_effect(call) and not is_exempt:
                 self._protected[_protection(call)][run_id] = call
 
     def __len__(self) -> int:
@@ -213,7 +221,7 @@ class EarlierCalls:
         return self._calls.pop(run_id)
 
     def endangered_by(self, request: Mapping[str, Any], *, is_repeatable: bool) -> Iterator[Call]:
-        """Yield the finished calls whose work a new request may repeat with other arguments."""
+        """Yield the calls whose work a new request may repeat with other arguments."""
         for is_of_except in (False, True) if request.get("cleanup") else (False,):
             yield from self._protected[request["name"], is_of_except, False].values()
             if not is_repeatable:

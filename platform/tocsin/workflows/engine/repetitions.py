@@ -3,6 +3,8 @@
 A new request is in *doubt* while the repaired run has finished calls of the same function that the code has not made
 again. It is executed only if a `rehearsal` shows that the code makes all those calls as well. Otherwise the request
 is *withheld*, which its event records, and the repair stops. The stop of a child also stops its parent.
+
+A call that was in progress counts as finished. A failed call that the code has caught counts as a new request.
 """
 
 from __future__ import annotations
@@ -14,7 +16,13 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, call_signature, text_and_readings
+from tocsin.workflows.engine.earlier_calls import (
+    Call,
+    EarlierCalls,
+    call_signature,
+    outcome_of,
+    text_and_readings,
+)
 from tocsin.workflows.engine.readings import Readings
 from tocsin.workflows.history.event_data import EventData
 from tocsin.workflows.history.events import Event
@@ -44,7 +52,7 @@ class Forecast:
         """Add a request of the rehearsal."""
         run_id = earlier["runId"] if earlier else None
         self.path[request.seq] = (request.data["name"], run_id)
-        if earlier is None or "withheld" in earlier:
+        if _is_new_work(earlier):
             self.signatures.add(call_signature(request.kind, request.data))
         text, readings = text_and_readings(request.kind, request.with_arguments().data)
         data = self.readings.without_own(readings, is_volatile="volatile" in request.data)
@@ -93,7 +101,7 @@ class RepetitionGuard:
         step = (request.data["name"], earlier["runId"] if earlier else None)
         if self.forecast is not None and self.forecast.path.get(request.seq) != step:
             self.forecast.is_followed = False
-        if doubt and (earlier is None or "withheld" in earlier):
+        if doubt and _is_new_work(earlier):
             self.doubts[request.seq] = doubt
 
     def note_withheld(self, request: Event) -> None:
@@ -133,10 +141,11 @@ class RepetitionGuard:
             return None
         new = _call_text(request)
         earlier = _call_text(call)
-        return f"before {new}, which may repeat the finished call {earlier} with other arguments"
+        state = "finished" if outcome_of(call) or call.get("awaited") is False else "unfinished"
+        return f"before {new}, which may repeat the {state} call {earlier} with other arguments"
 
     def _endangered(self, doubt: Doubt, calls: EarlierCalls) -> Call | None:
-        """Return a finished call that the request may repeat."""
+        """Return an earlier call that the request may repeat."""
         request = doubt.request
         is_foreseen = self.forecast is not None and self.forecast.covers(request)
         unreached = self.forecast.unreached if self.forecast and is_foreseen else calls
@@ -165,6 +174,11 @@ class RepetitionGuard:
             "cut": True,
             "details": {"cause": cause, "functions": functions},
         }
+
+
+def _is_new_work(earlier: Call | None) -> bool:
+    """Return whether a request with this earlier call may do the work of another call."""
+    return earlier is None or "withheld" in earlier or "wasCaught" in earlier
 
 
 def _call_text(call: Mapping[str, Any]) -> str:
