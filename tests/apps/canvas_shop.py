@@ -282,6 +282,14 @@ def make_app(broker: str, redis_url: str) -> Celery:
 
     task(gated_retry, acks_late=True)
 
+    @task
+    def gated_replace(self, *, case):
+        """Become the canvas that the case names."""
+        gated(case=case)
+        first, second, third = (echo.si(number, case=f"{case}-replacement") for number in range(3))
+        canvases = {"task": first, "chain": first | second, "chord": chord([first, second], third)}
+        return self.replace(canvases[case])
+
     @app.task(name="errback", shared=False)
     def errback(request, error, traceback, *, case):
         facts = (request.task, request.args, error.args) if isinstance(error, DeclinedError) else ()

@@ -171,6 +171,28 @@ def test_retry_that_waits_for_the_broker_keeps_its_lease_and_runs_once(shop):
 
 
 @pytest.mark.slow
+@ONLY_RABBITMQ
+def test_replacement_waits_for_the_broker_without_using_an_attempt(shop):
+    port = urlsplit(shop.platform.broker_url).port
+    cases = ("task", "chain", "chord")
+    shop.worker(**APP)
+    with Relay(port) as relay:
+        broker_url = shop.platform.broker_url.replace(f":{port}", f":{relay.port}")
+        with shop.celery_worker("-c 3", CANVAS_BROKER=broker_url) as worker:
+            jobs = [shop.start_job("gated_replace", case, retryPolicy={"maxAttempts": 1}) for case in cases]
+            eventually(lambda: shop.counts(*cases) == [1, 1, 1])
+            relay.lead_to(reserve_port())
+            relay.cut()
+            shop.open_gates(*cases)
+            for job in jobs:
+                worker.wait_for_line(f"replacement_not_published id={job}")
+            relay.lead_to(port)
+            assert [shop.platform.wait_for_end(job)["status"] for job in jobs] == ["succeeded"] * 3
+    assert shop.counts(*cases) == [1, 1, 1]
+    assert shop.counts(*(f"{case}-replacement" for case in cases)) == [1, 2, 3]
+
+
+@pytest.mark.slow
 def test_tasks_wait_for_the_end_of_a_broker_outage_without_using_an_attempt(shop):
     port = urlsplit(shop.platform.broker_url).port
     with Relay(reserve_port()) as relay, shop.celery_worker("-c 2"):

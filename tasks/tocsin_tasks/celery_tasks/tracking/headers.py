@@ -40,6 +40,7 @@ class Attempt:
     has_lease: bool = False  # missing heartbeats mean that the running task is lost
     later_copy: Attempt | None = None  # of the same task; kept alive for the tracker's weak dictionary
     next_task_id: str = ""  # of the message that takes over
+    published: int = 0  # number of messages that the task has sent
     is_continued: bool = False  # another message has taken over
     is_retrying: bool = False  # the task is in `retry`
     has_used_retries: bool = False  # Celery has refused a retry

@@ -24,6 +24,7 @@ def install(task: Any) -> None:
     for name in ("store_result", "on_task_call", "add_pending_result"):
         replace_method(type(task.backend), name, _ignoring_backend_errors)
     task.retry = partial(_retry_until_published, task.retry)
+    task.on_replace = partial(_replace_until_published, task.on_replace)
 
 
 def _ignoring_backend_errors(original: Callable[..., Any], *args: Any, **options: Any) -> Any:
@@ -55,4 +56,20 @@ def _retry_until_published(retry: Callable[..., Any], /, *args: Any, **options: 
         if not isinstance(cause, OperationalError) or time.monotonic() - began > RETRY_SECONDS:
             raise cause  # unlike a rejection, an exception leaves the task to the retry policy
         logger.warning("retry_not_published id=%s error=%r: it is repeated", attempt.task_id, cause)
+        time.sleep(RETRY_PAUSE)
+
+
+def _replace_until_published(on_replace: Callable[..., Any], signature: Any) -> Any:
+    """Call `Task.on_replace`. A group that is partly sent is not repeated, as its chord would count tasks twice."""
+    if (attempt := current_attempt.get()) is None:
+        return on_replace(signature)
+    began = time.monotonic()
+    published = attempt.published
+    while True:
+        try:
+            return on_replace(signature)
+        except OperationalError as error:
+            if attempt.published != published or time.monotonic() - began > RETRY_SECONDS:
+                raise
+            logger.warning("replacement_not_published id=%s error=%r: it is repeated", attempt.task_id, error)
         time.sleep(RETRY_PAUSE)

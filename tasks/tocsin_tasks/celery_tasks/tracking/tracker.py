@@ -165,7 +165,10 @@ class Tracker:
     def published(self, headers: Any = None, **_: Any) -> None:
         """Report that the broker has the next message of the attempt. Until then the task counts as running."""
         task_id = str((headers or {}).get("id"))
-        if (attempt := self._publishing_attempt(task_id)) is None or attempt.next_task_id != task_id:
+        if (attempt := self._publishing_attempt(task_id)) is None:
+            return
+        attempt.published += 1
+        if attempt.next_task_id != task_id:
             return
         is_retry = attempt.is_retried_by(headers)
         note = f"waits for its retry {headers['retries']}" if is_retry else "waits for its replacement"
