@@ -1,17 +1,16 @@
 # One image for every role: API, node, worker, migrations and Flower.
 #
 # `make image` also packs it with ops/offline/pack.py. That changes the files' times, so compiled modules must not depend on them.
-ARG BASE_IMAGE=debian:trixie-slim
+ARG BASE_IMAGE=python:3.15-slim
 ARG COMPILE="env PYTHONHASHSEED=0 python3 -m compileall -q --invalidation-mode unchecked-hash"
 
 FROM ${BASE_IMAGE} AS runtime
 ARG COMPILE
-RUN apt-get update \
- && apt-get install --yes --no-install-recommends --option Dpkg::Options::=--force-unsafe-io python3 ca-certificates \
- && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /usr/share/doc/* /usr/share/locale/* /usr/share/man/* /var/log/* \
- && useradd --system --uid 7420 --user-group --no-create-home --home-dir /nonexistent tocsin \
- && find /usr/lib/python3* -name __pycache__ -prune -exec rm -r {} + \
- && $COMPILE /usr/lib/python3*
+RUN useradd --system --uid 7420 --user-group --no-create-home --home-dir /nonexistent tocsin \
+ && library=$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))') \
+ && rm -rf "$library"/site-packages/pip* /usr/local/bin/pip* \
+ && find "$library" -name __pycache__ -prune -exec rm -r {} + \
+ && $COMPILE -f "$library"
 ENV PATH=/opt/tocsin/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 
 FROM runtime AS build
@@ -21,9 +20,8 @@ ENV PIP_CERT=/etc/ssl/certs/ca-certificates.crt PIP_NO_CACHE_DIR=1 PIP_DISABLE_P
 COPY compose/tocsin /usr/local/share/ca-certificates
 # pip stays in the environment, so that an image built on this one can add workflow code.
 RUN update-ca-certificates \
- && apt-get update && apt-get install --yes --no-install-recommends python3-pip-whl \
- && python3 -m venv --without-pip /opt/tocsin \
- && PYTHONPATH=$(echo /usr/share/python-wheels/pip-*.whl) python -m pip install --ignore-installed --no-compile pip==26.3.1
+ && python3 -m venv /opt/tocsin \
+ && pip install --force-reinstall --no-compile pip==26.3.1
 
 # The dependencies have their own layer, so that a change of the source rebuilds in seconds.
 COPY constraints.txt /opt/tocsin/

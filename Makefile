@@ -82,7 +82,7 @@ site: $(VENV)/.test ## Build the manual as a site in build/site; read it with `p
 	@$(BIN)/python ops/manual_site.py build/site
 
 constraints: $(VENV)/.test ## Pin the dependencies of the image and of setup.sh; ARGS=--upgrade for the newest versions
-	@echo flower | $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --extra dev --extra otel \
+	@echo flower | $(BIN)/uv pip compile --quiet --universal --python-version 3.15 --no-annotate --extra dev --extra otel \
 	  --custom-compile-command "make constraints" --output-file constraints.txt $(ARGS) pyproject.toml - > /dev/null
 
 types: $(VENV)/.test ## Check the types
@@ -133,8 +133,8 @@ root:
 
 # A stamp is newer than pyproject.toml as long as nothing has to be installed.
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 16))' || \
-	  { echo "tocsin needs Python 3.11 to 3.15; choose one: make PYTHON=python3.12" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info[:2] != (3, 15))' || \
+	  { echo "tocsin needs Python 3.15; choose it: make PYTHON=python3.15" >&2; exit 1; }
 	@PYTHON=$(PYTHON) ops/services/venv.sh $(VENV)
 
 $(VENV)/.dev: pyproject.toml constraints.txt | $(BIN)/python

@@ -109,7 +109,7 @@ services:
     <<: *tocsin
     build:
       context: .
-      args: {BASE_IMAGE: "${BASE_IMAGE:-debian:trixie-slim}"}
+      args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.15-slim}"}
     pull_policy: build
     command: [sh, -c, "tocsin db upgrade && exec tocsin api --host 0.0.0.0"]
     depends_on:

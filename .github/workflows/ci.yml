@@ -1,5 +1,4 @@
-# Changes get `.ci/run` on the oldest Python and `make test` on the others. The release gate runs nightly and for tags,
-# and all remaining tests nightly.
+# Changes get `.ci/run`. The release gate runs nightly and for tags, and all remaining tests nightly.
 name: CI
 
 on:
@@ -21,17 +20,13 @@ jobs:
     # The tests unpack Debian's packages, and start their own Docker engine. That engine needs the host's cgroup namespace:
     # the root of a private one has processes, so cgroup v2 passes no memory controller to the groups below it.
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v6
       # The checkout belongs to the runner's user, and the action trusts it only during its own step.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: ${{ matrix.python == '3.11' && '.ci/run' || 'make test' }}
+      - run: .ci/run
 
   # CI leaves no test out, and many need Linux. So this job installs as `make dev` does, and runs a job and a workflow.
   macos:
@@ -41,7 +36,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make dev ARGS=--help
       - run: .venv/bin/python ops/release/smoke.py
 
@@ -51,6 +46,9 @@ jobs:
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make compose-test ARGS=--official
       - if: github.event_name != 'pull_request' && github.event_name != 'push'
         run: make cluster-test ARGS=--official
@@ -60,7 +58,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
     strategy:
       fail-fast: false
@@ -82,7 +80,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --cgroupns host --init --shm-size 8g --volume /tmp
     strategy:
       fail-fast: false
@@ -103,7 +101,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --shm-size 8g --volume /tmp
     steps:
       - uses: actions/checkout@v6

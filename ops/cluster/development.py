@@ -53,7 +53,7 @@ def build_application(*, official: bool) -> None:
         subprocess.run(
             [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", ROOT], cwd=context, check=True
         )
-        base = [] if official else ["--build-arg=BASE_IMAGE=tocsin-base:trixie"]
+        base = [] if official else ["--build-arg=BASE_IMAGE=tocsin-base:python"]
         docker("build", "--network=host", *base, "--tag", APPLICATION["APP_IMAGE"], context)
 
 

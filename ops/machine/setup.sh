@@ -17,12 +17,14 @@ domain=$1
 [[ $domain =~ ^[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?$ ]] || { echo "setup.sh: '$domain' is not a domain name" >&2; usage; }
 [ -r "$2" ] || { echo "setup.sh: cannot read the wheel $2" >&2; usage; }
 [ "$(id -u)" -eq 0 ] || { echo "setup.sh: run it as root" >&2; exit 1; }
+python=python3.15
+$python -c 'import ensurepip' || { echo "setup.sh: install $python with its module venv, for all users and on root's PATH" >&2; exit 1; }
 wheel=$(realpath "$2")
 settings=/etc/tocsin.env
 tls=/etc/tocsin-tls
 log=/var/log/tocsin-setup.log
 marker="# Written by tocsin's setup.sh, which replaces this file."
-packages="python3-venv postgresql rabbitmq-server nginx-light prometheus openssl curl"
+packages="postgresql rabbitmq-server nginx-light prometheus openssl curl"
 releases=/opt/tocsin-releases
 units=/etc/systemd/system
 # Each unit with the port of its /readyz, in the order of an upgrade.
@@ -74,7 +76,6 @@ rabbitmqctl --quiet await_startup --timeout 120
 step program
 # Each wheel gets its own virtual environment, and /opt/tocsin links to one of them: running processes import modules
 # late, so their files must not change.
-python=$(/usr/bin/python3 -c 'import sys; print("python%d.%d" % sys.version_info[:2])')
 release=$releases/$(basename "$wheel" | cut -d- -f2)-$(sha256sum <"$wheel" | cut -c1-12)-$python
 previous=$(realpath --quiet --canonicalize-existing /opt/tocsin || echo $releases/none)
 if [ ! -e "$release/complete" ] || ! "$release/bin/tocsin" --version >/dev/null; then
@@ -88,7 +89,7 @@ if [ ! -e "$release/complete" ] || ! "$release/bin/tocsin" --version >/dev/null;
       find "$release/bin" -type f -exec sed -i "1s|^#!/opt/tocsin.*/bin/python|#!$release/bin/python|" {} +
     fi
   fi
-  /usr/bin/python3 -m venv "$release"
+  $python -m venv "$release"
   pip_install() { logged "$release/bin/python" -m pip install --disable-pip-version-check --root-user-action=ignore "$@"; }
   pip_install --force-reinstall --no-deps "$wheel" # pip skips a new wheel with the same version
   constraints=$release/lib/$python/site-packages/tocsin_cli/constraints.txt

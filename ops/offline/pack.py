@@ -6,7 +6,7 @@ The files of SOURCE become one layer: sorted, with one modification time, withou
 images from the same packages and wheels have the same ID, whenever and wherever they are built. The modification time
 is SOURCE_DATE_EPOCH, by default that of the last commit.
 
-The components, Debian packages and Python distributions, are in /usr/share/sbom/tocsin.cdx.json, in CycloneDX 1.6.
+The components (Debian packages, Python and its distributions) are in /usr/share/sbom/tocsin.cdx.json, in CycloneDX 1.6.
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ def packed(export: tarfile.TarFile, layer: IO[bytes], epoch: int) -> None:
                 content = _SHADOW_DAY.sub(rb"\g<1>%d" % (epoch // 86400), content)
             elif name == "var/lib/dpkg/status":
                 components += _debian_packages(content.decode())
+            elif name == "opt/tocsin/pyvenv.cfg":
+                components.append(_interpreter(content.decode()))
             elif _METADATA.fullmatch(name):
                 components.append(_distribution(content.decode()))
             entry = tarfile.TarInfo(name)
@@ -85,6 +87,13 @@ def _debian_packages(status: str) -> Iterator[dict[str, Any]]:
             name, version, architecture = package["Package"], package["Version"], package["Architecture"]
             purl = f"pkg:deb/debian/{quote(name, safe='')}@{quote(version, safe='')}?arch={architecture}"
             yield {"type": "library", "name": name, "version": version, "purl": purl, "bom-ref": purl}
+
+
+def _interpreter(venv_settings: str) -> dict[str, Any]:
+    """Return the component for Python itself, which is not a Debian package in the official image."""
+    (version,) = re.findall(r"^version = (.+)$", venv_settings, re.MULTILINE)
+    purl = f"pkg:generic/python@{version}"
+    return {"type": "application", "name": "python", "version": version, "purl": purl, "bom-ref": purl}
 
 
 def _distribution(metadata: str) -> dict[str, Any]:

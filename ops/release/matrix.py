@@ -2,7 +2,7 @@
 
     python ops/release/matrix.py oldest|newest [ARGUMENTS OF PYTEST]
 
-Python and the servers come from conda-forge, through micromamba. The wheel is installed outside the checkout, and
+The servers come from conda-forge, through micromamba. The wheel is installed outside the checkout, and
 first used without the tools of the tests, which could hide a dependency that is not declared. Of the slow tests,
 only those marked `gate` run, unless you pass `-m "not long"`.
 """
@@ -21,7 +21,7 @@ from tocsin.library_versions import LIBRARIES, requirement_of
 
 ROOT = Path(__file__).resolve().parents[2]
 UV = Path(sys.executable).with_name("uv")
-# The tests that depend most on the versions of Python, the libraries and the servers.
+# The tests that depend most on the versions of the libraries and the servers.
 TESTS = (
     "api/auth", "api/http", "api/openapi", "api/routes", "api/test_dispatch.py", "api/test_fuzz.py",
     "api/test_idempotency.py", "api/test_problem_types.py", "api/test_server.py", "beatshard/celery_beat",
@@ -56,12 +56,12 @@ class Versions(NamedTuple):
 MATRIX = {
     # The oldest RabbitMQ is the distribution's.
     "oldest": Versions(
-        ("python=3.11", "postgresql=14"),
+        ("postgresql=14",),
         "--resolution=lowest-direct",
         ONLY_WITH_PINNED_VERSIONS + AGENT_TESTS,
     ),
     "newest": Versions(
-        ("python=3.15", "postgresql=18", "rabbitmq-server=4"),
+        ("postgresql=18", "rabbitmq-server=4"),
         "--constraint=constraints.txt",
         test_packages=("pydantic-ai-slim",),
     ),
@@ -79,7 +79,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(
         "micromamba", "create", "--quiet", "--yes", "--prefix", conda, "-c", "conda-forge", *versions.packages
     )
-    _run(UV, "venv", "--quiet", "--python", conda / "bin/python", venv)
+    _run(UV, "venv", "--quiet", "--python", sys.executable, venv)
     _run(UV, "build", "--quiet", "--wheel", "--out-dir", directory)
     (wheel,) = directory.glob("*.whl")
     resolve = f"--quiet {versions.resolution} --extra dev --extra otel --no-annotate --no-header"
@@ -98,7 +98,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     _run(*install, "--constraint", pins, f"{wheel}[dev]")
     # The client of the smoke test has only the light wheel.
     client = directory / "client"
-    _run(UV, "venv", "--quiet", "--python", conda / "bin/python", client)
+    _run(UV, "venv", "--quiet", "--python", sys.executable, client)
     _run(UV, "pip", "install", "--quiet", "--python", client, "--constraint", pins, ROOT / "client")
     _run(client / "bin/python", ROOT / "ops/release/smoke.py", venv / "bin/tocsin")
 
@@ -140,7 +140,7 @@ def main() -> None:
     if len(sys.argv) < 2 or sys.argv[1] not in MATRIX:
         sys.exit(f"usage: matrix.py {'|'.join(MATRIX)} [ARGUMENTS OF PYTEST]")
     if not shutil.which("micromamba"):
-        sys.exit("micromamba is not on PATH; it installs other versions of Python, PostgreSQL and RabbitMQ")
+        sys.exit("micromamba is not on PATH; it installs other versions of PostgreSQL and RabbitMQ")
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # hundreds of processes import the same modules
     with tempfile.TemporaryDirectory(prefix="tocsin-matrix-") as directory:
         check(MATRIX[sys.argv[1]], Path(directory), sys.argv[2:])

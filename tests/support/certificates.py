@@ -13,7 +13,7 @@ from tocsin import clock
 
 
 class Authority:
-    """Certificate authority. With `old`, it signs as before RFC 5280, which Python 3.13 rejects by default."""
+    """Certificate authority. With `old`, it signs as before RFC 5280, which Python rejects by default."""
 
     def __init__(self, *, old: bool = False) -> None:
         self._old = old

@@ -24,7 +24,6 @@ def unpack(release: str = RELEASES[-1]) -> dict[str, str]:
 
     def extract(target: Path) -> None:
         with tarfile.open(_ARCHIVES / f"{release}.tar.gz") as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
             archive.extractall(target)
 
     directory = cached(f"release-{release}", extract)  # shared, so that its modules are compiled once

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, overload
 
 from pydantic import PrivateAttr
-from typing_extensions import TypeVar
+from typing import TypeVar
 
 from tocsin.client import payloads, wire
 from tocsin.client.results import LogLine, StreamItem

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 from urllib.parse import quote, unquote
 
 import httpx
-from typing_extensions import TypeVar
+from typing import TypeVar
 
 from tocsin.client import batches, outbox, payloads, substitute, wire
 from tocsin.client.connections import Pool

@@ -12,8 +12,7 @@ REPEAT_INTERVAL = 3.0  # seconds that a task has for its cleanup
 async def cancel_tasks(tasks: Sequence[asyncio.Task[Any]]) -> None:
     """Cancel the tasks repeatedly until they have ended, and ignore their exceptions.
 
-    A single cancellation can be lost: Python 3.11's `wait_for`, with which psycopg 3.2 waits for its socket, ignores
-    one that arrives together with the result.
+    A single cancellation can be lost: a library may ignore one that arrives together with a result.
     """
     timer: asyncio.TimerHandle
 

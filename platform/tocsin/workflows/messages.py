@@ -17,7 +17,7 @@ from functools import lru_cache
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Concatenate, Generic, TypeVarTuple, overload
 
-from typing_extensions import ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.history.event_data import EventData

@@ -46,15 +46,19 @@ def _write_wheels(directory: Path) -> None:
     constraints = ROOT / "constraints.txt"
 
     def download(target: Path) -> None:
-        # For Debian's Python 3.11.2, which needs async-timeout; later ones do not.
-        options = ["--python-version=3.11", "--only-binary=:all:", f"--constraint={constraints}"]
-        requirements = [str(directory / WHEEL), "async-timeout"]
-        subprocess.run([*pip, "download", f"--dest={target}", *options, *requirements], check=True)
+        options = ["--only-binary=:all:", f"--constraint={constraints}"]
+        subprocess.run([*pip, "download", f"--dest={target}", *options, str(directory / WHEEL)], check=True)
         (target / WHEEL).unlink()
 
     subprocess.run([*pip, "wheel", f"--wheel-dir={directory}", "--no-deps", str(ROOT)], check=True)
     version = hashlib.sha256((ROOT / "pyproject.toml").read_bytes() + constraints.read_bytes()).hexdigest()
     shutil.copytree(cached(f"wheels-{version[:12]}", download), directory, dirs_exist_ok=True)
+
+
+def _install_python(root: Path) -> None:
+    """Copy this interpreter to the machine, since Debian 12 has no package with Python 3.15."""
+    shutil.copytree(sys.base_prefix, root / "opt/python", symlinks=True)
+    (root / "usr/bin/python3.15").symlink_to("/opt/python/bin/python3.15")
 
 
 def _setup(wheel: str = f"/wheels/{WHEEL}") -> str:
@@ -104,6 +108,9 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
             "/etc/systemd/system/nginx.service.d/ipv4.conf", "[Service]\nRestrictAddressFamilies=~AF_INET6\n"
         )
         shutil.copy(SETUP, root / "srv/setup.sh")
+        assert "install python3.15" in machine.attempt(_setup()).stderr
+        assert not (root / "etc/rabbitmq").exists()
+        _install_python(root)
         machine.write("/etc/tocsin-beat.env", "TOCSIN_NODE_LEASE=soon\n")
         errors = machine.attempt(_setup()).stderr
         assert "TOCSIN_NODE_LEASE" in errors

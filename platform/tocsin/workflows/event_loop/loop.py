@@ -189,7 +189,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         previous_loop = events._get_running_loop()
         hooks = sys.get_asyncgen_hooks()
         gc_enabled = gc.isenabled()
-        # Since Python 3.14 a thread has one current task, whichever loop it belongs to.
+        # A thread has one current task, whichever loop it belongs to.
         outer_task = previous_loop and asyncio.current_task(previous_loop)
         if outer_task:
             asyncio.tasks._leave_task(outer_task.get_loop(), outer_task)
@@ -373,8 +373,7 @@ def patch_asyncio() -> None:
     """Replace the parts for which asyncio has no hook; only processes that run or check workflows do so."""
     asyncio.tasks._GatheringFuture.__hash__ = _number_of  # type: ignore[attr-defined]
     replacements: dict[Any, Any] = {_as_completed: as_completed, _all_tasks: all_tasks}
-    if sys.version_info >= (3, 12):
-        replacements |= python_311.REPLACEMENTS
+    replacements |= python_311.REPLACEMENTS
     # In all modules, because a program may have imported the names before it starts its worker.
     for name, module in list(sys.modules.items()):
         if issubclass(type(module), ModuleType) and name not in (__name__, python_311.__name__):

@@ -19,8 +19,8 @@ def implied_by(variable: TypeVar) -> Any:
     """Return the annotation by which pydantic reads a type variable without an argument."""
     if not chapter_rules.get().infers_type_arguments:
         return Any
-    if hasattr(variable, "has_default") and variable.has_default():  # Python 3.13, or typing_extensions
-        return variable.__default__  # type: ignore[attr-defined]
+    if variable.has_default():
+        return variable.__default__
     return Union[variable.__constraints__ or variable.__bound__ or Any]  # noqa: UP007
 
 

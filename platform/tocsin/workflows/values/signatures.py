@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from copy import deepcopy
+from annotationlib import Format
 from dataclasses import dataclass
 from functools import update_wrapper
 from types import FunctionType, MethodType, SimpleNamespace
@@ -16,13 +17,6 @@ from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.values.generics import substituted_in_method
 
 UNRESOLVED_FIX = "define or import the name at the top level of the module, not under TYPE_CHECKING"
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    _OPTIONS = {"annotation_format": Format.FORWARDREF}  # an undefined name must not raise here
-else:
-    _OPTIONS: dict[str, Any] = {}
 
 
 @dataclass(slots=True, kw_only=True)
@@ -93,7 +87,7 @@ def inherited_by(cls: type, method: MethodType) -> MethodType:
 
 
 def _inspect(function: Callable[..., Any], function_id: int) -> Signature:
-    signature = inspect.signature(function, **_OPTIONS)
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
     parameters = signature.parameters.values()
     annotations = {parameter.name: parameter.annotation for parameter in parameters}
     annotations["return"] = signature.return_annotation
