@@ -13,9 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypeVar
 
-T = TypeVar("T")
 PATIENCE = 240  # seconds
 _MODULES = {"tocsin": "tocsin_cli", "celery": "celery"}
 
@@ -66,7 +64,7 @@ def stop(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
-def until(condition: Callable[[], T]) -> T:
+def until[T](condition: Callable[[], T]) -> T:
     """Return the first true value of a function."""
     deadline = time.monotonic() + PATIENCE
     while not (value := condition()):

@@ -16,7 +16,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from urllib.parse import quote, unquote
 
 import anyio
@@ -48,7 +48,6 @@ from tocsin_api.http.streams import EVENTS
 from tocsin_api.routes import callbacks
 from tocsin_api.routes.quotas import REQUESTS
 
-T = TypeVar("T")
 THREADS = 16
 WAITING = 256
 LOOP_BYTES = 32_768  # largest body that the loop handles itself
@@ -98,7 +97,7 @@ class _Runtime:
     may_wait: bool = True  # a request over `body_limit` would keep its memory and its turn
     in_crowd: bool = False  # one of many that need a thread at the same time: after a wait, or in one request
 
-    async def compute(self, work: Callable[[], T]) -> T:
+    async def compute[T](self, work: Callable[[], T]) -> T:
         if self.is_small:
             with (
                 suppress(WouldBlockError, StepLimitError, UnknownKeyError),
@@ -108,7 +107,7 @@ class _Runtime:
                 return work()
         return await self.in_thread(work)
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         async with self.resources.wakeups if self.in_crowd else nullcontext():
             return await _in_thread(work, self.resources.limiter, self.credentials)
 
@@ -357,7 +356,7 @@ async def _handle(call: Call, operation: Operation, request: Request, raw: bytes
     return response
 
 
-async def _in_thread(work: Callable[[], T], limiter: CapacityLimiter, credentials: str) -> T:
+async def _in_thread[T](work: Callable[[], T], limiter: CapacityLimiter, credentials: str) -> T:
     """Run `work` in a thread. Each caller gets at most half of the capacity, so that others are still served."""
     waiting_count = limiter.statistics().tasks_waiting
     if waiting_count >= WAITING:

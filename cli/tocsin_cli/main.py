@@ -85,7 +85,7 @@ def run(arguments: Sequence[str]) -> int:
         return _report(failure)
     except _TYPER_ERROR as error:
         return _usage_error(error)
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         note("interrupted")
         return ExitCode.INTERRUPTED
     except BrokenPipeError:

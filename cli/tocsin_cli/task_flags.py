@@ -48,7 +48,7 @@ def _value(text: str) -> Any:
         value = json.loads(text)
         json.dumps(value, allow_nan=False)
         warn_about_json(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     return value
 

@@ -76,7 +76,7 @@ def value_of(text: str) -> Any:
         value = json.loads(text)
         json.dumps(value, allow_nan=False)
         warn_about_json(text, keeps_digits=True)
-    except (ValueError, RecursionError):  # also for NaN and 1E400, which are not valid JSON
+    except ValueError, RecursionError:  # also for NaN and 1E400, which are not valid JSON
         return text
     is_scalar = not isinstance(value, str | list | dict)
     is_ambiguous = (

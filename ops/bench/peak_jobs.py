@@ -47,7 +47,7 @@ class Shards:
     @property
     def ranges(self) -> list[range]:
         bounds = [PARTITIONS * number // len(self.urls) for number in range(len(self.urls) + 1)]
-        return list(map(range, bounds, bounds[1:]))
+        return list(map(range, bounds, bounds[1:], strict=False))
 
     @property
     def setting(self) -> str:

@@ -193,7 +193,7 @@ def _is_json(text: str) -> bool:
     try:
         for part in filter(None, _DOCUMENT.split(text)):
             json.loads(part.removeprefix("---"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return bool(text)
 
@@ -248,7 +248,7 @@ def _read_with_libyaml(text: str, line_offset: int) -> list[Document] | None:
     builder = _Builder(iter(yaml.parse(text, Loader=yaml.CSafeLoader)), line_offset)
     try:
         documents = [_finish(root, builder.faults) for root in builder.documents()]
-    except (YamlError, yaml.YAMLError):
+    except YamlError, yaml.YAMLError:
         return None
     return [document for document in documents if document.value is not None or document.faults]
 

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import httpx
 
@@ -19,7 +19,6 @@ from tests.support.processes import Process
 from tests.support.services import BUSYBOX, CNI, CONTAINERD, search_path
 
 IMAGE = "tests.invalid/busybox:1"
-T = TypeVar("T")
 
 
 class KubernetesCluster:
@@ -113,6 +112,6 @@ class KubernetesCluster:
             flag.unlink()
 
 
-def poll(condition: Callable[[], T | None]) -> T:
+def poll[T](condition: Callable[[], T | None]) -> T:
     """Return the first true value of a condition, at an interval that leaves the processors to the cluster."""
     return eventually(condition, interval=0.25)

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # Seconds. The timeout ends a hanging test and does not check speed: a machine with tenfold overload takes ten
 # times as long. To check that an event does NOT occur, a test drives a clock or a signal instead.
@@ -14,7 +11,7 @@ PATIENCE = 240.0
 _POLL_INTERVAL = 0.03
 
 
-def eventually(
+def eventually[T](
     condition: Callable[[], T | None], *, timeout: float = PATIENCE, interval: float = _POLL_INTERVAL
 ) -> T:
     """Poll until the condition returns a true value, and return it. Only for changes that send no signal."""

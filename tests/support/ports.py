@@ -41,7 +41,7 @@ def _locked(port: int) -> bool:
         _file = os.open(_LOCKS, os.O_CREAT | os.O_RDWR, 0o600)
     try:
         fcntl.lockf(_file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-    except (BlockingIOError, PermissionError):  # POSIX allows either
+    except BlockingIOError, PermissionError:  # POSIX allows either
         return False
     return True
 

@@ -106,7 +106,7 @@ def _endpoint(
             response = await handler(page)
         except RefusedError as error:
             response = await login_pages.refused(page, error)
-        except (HTTPException, ClientDisconnect):
+        except HTTPException, ClientDisconnect:
             raise
         except Exception:
             log.exception("page_failed path=%s", request.url.path)

@@ -123,7 +123,7 @@ def _instant(page: Page, name: str) -> datetime | None:
     """Return the time in a parameter of the URL; None if it is missing or invalid."""
     try:
         instant = formats.parse(page.request.query_params.get(name, ""))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return instant if EPOCH.year < instant.year < 9000 else None
 

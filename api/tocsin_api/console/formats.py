@@ -44,7 +44,7 @@ class Clock:
         try:
             at = datetime.fromisoformat(text)
             local = at.astimezone(self.zone)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return f"{word} {text}"
         return f"{word} {self.day(local)}{local:%H:%M}" if at.tzinfo else f"{word} {text}"
 
@@ -85,7 +85,7 @@ def clock(now: datetime, name: str) -> Clock:
     if _ZONE.fullmatch(name) and name != "UTC":
         try:
             return Clock(now, ZoneInfo(name), name)
-        except (KeyError, ValueError, OSError):  # unknown zone, or a directory such as `Europe`
+        except KeyError, ValueError, OSError:  # unknown zone, or a directory such as `Europe`
             pass
     return Clock(now, ZoneInfo("UTC"), "UTC")
 
@@ -123,7 +123,7 @@ def indented(text: str) -> str:
     """Return a JSON document on several lines, with its numbers and strings as written; any other text unchanged."""
     try:
         return msgspec.json.format(text, indent=2) if text.startswith(("{", "[")) else text
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return text
 
 

@@ -87,7 +87,7 @@ def _base(fields: FormData) -> dict[str, Any]:
     """Return the definition that the text of a form started from. Raises RefusedError."""
     try:
         base = json.loads(str(fields.get("base", "")))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         base = None
     if not isinstance(base, dict) or not str(fields.get("version", "")).isdecimal():
         fix = "copy your changes, and open the editor again"

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from anyio import to_thread
@@ -24,7 +24,6 @@ from tocsin_api.console.rendering import render, static_file
 if TYPE_CHECKING:  # it loads an HTTP client, which only providers need
     from tocsin_api.auth.openid import OpenIdLogin
 
-T = TypeVar("T")
 ZONE = "tocsin_zone"  # cookie with the browser's time zone, set by console.js
 CHOSEN_ZONE = "tocsin_chosen_zone"  # cookie with the zone that the user prefers to it
 NOTICE = "done"
@@ -43,7 +42,7 @@ PAGES = (
 _RANKS = {"viewer": 0, "editor": 1, "admin": 2}
 
 
-async def in_thread(work: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
+async def in_thread[T](work: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
     """Call a function that parses or renders in a thread, so that the event loop keeps serving other requests."""
     return await to_thread.run_sync(partial(work, *arguments, **options))
 

@@ -87,7 +87,7 @@ class WorkflowList:
         """Return `from` or `to` as the value of a field."""
         try:
             time = datetime.fromisoformat(self._instant(name) or "").astimezone(self.page.clock.zone)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return ""
         return time.replace(tzinfo=None).isoformat(timespec="minutes")
 

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
@@ -31,7 +31,6 @@ from tocsin.store.workflows import messages, streams, waiting
 from tocsin.store.workflows.waiting import AwaitedEvent
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 _Query = Callable[[Connection, Any], Awaitable[Sequence[Any]]]
 BATCH = 100  # requests; each write holds two advisory locks
 MAX_WAITING = 2000  # requests of one type
@@ -140,18 +139,18 @@ class ShardBatches:
 
         return await self._read(self._reader, statement)
 
-    async def _read(
+    async def _read[T](
         self, connection: ShardConnection, statement: Callable[[Connection], Awaitable[T]]
     ) -> T | None:
         if monotonic() < self._rests_until:
             return None
         try:
             return await self._run(connection, statement, READ_SECONDS)
-        except (ShardUnavailableError, psycopg.Error):
+        except ShardUnavailableError, psycopg.Error:
             self._rests_until = monotonic() + REST_SECONDS
             return None
 
-    async def _run(
+    async def _run[T](
         self,
         connection: ShardConnection,
         statement: Callable[[Connection], Awaitable[T]],

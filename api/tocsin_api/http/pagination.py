@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 from urllib.parse import urlencode
 from uuid import UUID
 
@@ -32,8 +32,6 @@ Limit = Annotated[
 ]
 Cursor = Annotated[str | None, Field(None, description="`nextCursor` of the previous page.")]
 
-T = TypeVar("T")
-
 
 class Pager:
     """Page of a list that a request asks for. Its cursors are valid only for the same list and filters."""
@@ -58,11 +56,11 @@ class Pager:
             key = tuple(
                 _parse_part(kind, text) for kind, text in zip(types, parts[: len(types)], strict=True)
             )
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ApiError("bad_cursor", "this is not a valid cursor") from None
         return key if len(key) > 1 else key[0]
 
-    def respond(
+    def respond[T](
         self,
         model: type[BaseModel],
         rows: Sequence[T],
@@ -99,7 +97,7 @@ def _parse_part(kind: type, text: str) -> Any:
     return value
 
 
-def paginate(
+def paginate[T](
     call: Call,
     model: type[BaseModel],
     rows: Iterable[T],

@@ -17,7 +17,7 @@ import re
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from pydantic import BaseModel
 from sqlalchemy import Connection
@@ -38,8 +38,6 @@ from tocsin_api.http.batching import ShardBatches
 from tocsin_api.http.responses import ApiError, ApiResponse
 
 log = logging.getLogger("tocsin.api")
-T = TypeVar("T")
-M = TypeVar("M", bound=BaseModel)
 REPLAYED = "idempotency-replayed"  # header of a stored response
 _TAG = re.compile(r'(W/)?"([\x21\x23-\x7e]*)"')
 _TAGS = re.compile(r'\s*(?:W/)?"[\x21\x23-\x7e]*"\s*(?:,\s*(?:W/)?"[\x21\x23-\x7e]*"\s*)*')
@@ -51,10 +49,10 @@ PATCH = "merge-patch"  # a body that is validated after merging
 class Runtime(Protocol):
     """Event loop, threads and shared statements, as the coroutine of one request uses them."""
 
-    async def compute(self, work: Callable[[], T]) -> T:
+    async def compute[T](self, work: Callable[[], T]) -> T:
         """Run work without effects: on the loop if it is short and needs no transaction, otherwise in a thread."""
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Run work in a thread. Raises ApiError `overloaded`."""
 
     async def wait(
@@ -123,7 +121,7 @@ class Call:
         """Record a change in a transaction of its own, for changes made in several transactions or outside of any."""
         self.transaction(0, lambda conn: self.record(conn, 0))
 
-    def audited(self, partition: int, work: Callable[[Connection], T]) -> T:
+    def audited[T](self, partition: int, work: Callable[[Connection], T]) -> T:
         """Make a change and record it in the audit log, in one transaction of the partition's shard."""
 
         def work_and_record(conn: Connection) -> T:
@@ -133,7 +131,7 @@ class Call:
 
         return self.transaction(partition, work_and_record)
 
-    def query_as(self, model: type[M]) -> M:
+    def query_as[M: BaseModel](self, model: type[M]) -> M:
         """Return the query parameters, typed as `model`."""
         return cast(M, self.query)
 
@@ -161,7 +159,7 @@ class Call:
         """Time for which runs are kept."""
         return timedelta(days=self.settings.retention_days)
 
-    def once(self, question: Hashable, work: Callable[[], T]) -> T:
+    def once[T](self, question: Hashable, work: Callable[[], T]) -> T:
         """Return the result of a lookup that the items of one request share."""
         if question not in self.results:
             self.results[question] = work()
@@ -224,11 +222,11 @@ class Call:
         """Return a run of the caller's team. Raises NotFoundError and GoneError."""
         return reading.get(conn, key, self.namespace, self.retention, is_brief=self.is_brief)
 
-    def transaction(self, partition: int, work: Callable[[Connection], T]) -> T:
+    def transaction[T](self, partition: int, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of the partition's shard."""
         return transactions.at(self.settings.shards, partition, lambda conn, _: work(conn))
 
-    def first_shard(self, work: Callable[[Connection], T]) -> T:
+    def first_shard[T](self, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of the first shard, which stores the data that belongs to no partition."""
         return transactions.run(self.settings.shards.shards[0], work)
 

@@ -223,7 +223,7 @@ def _missing_upstream(call: Call, plan: _Plan) -> dict[datetime, list[str]]:
     for name in after.jobs:
         try:
             of_job = states.read(call.settings.shards, call.namespace, name, periods)
-        except (ShardUnavailableError, StepLimitError):  # a warning must not prevent the backfill
+        except ShardUnavailableError, StepLimitError:  # a warning must not prevent the backfill
             missing[times[0]].append(f"{name} could not be checked")
             continue
         for period, state in of_job.items():

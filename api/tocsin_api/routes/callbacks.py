@@ -177,7 +177,7 @@ def _traceback(output: Any) -> str | None:
     """Return the traceback in the hook's report of a failure."""
     try:
         return str(json.loads(output)["traceback"]).replace("\0", "") or None
-    except (ValueError, TypeError, LookupError, RecursionError):
+    except ValueError, TypeError, LookupError, RecursionError:
         return None
 
 

@@ -273,7 +273,7 @@ def _upstream_fix(call: Call, state: UpstreamState) -> str:
     key = state.obstacle.key
     try:
         command = call.transaction(key.partition, lambda conn: repair_command(conn, call.read_run(conn, key)))
-    except (GoneError, NotFoundError):
+    except GoneError, NotFoundError:
         return state.fix
     if command is None:
         return (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 from uuid import UUID
 
 from pydantic import Field
@@ -44,7 +44,6 @@ from tocsin_api.routes.job_checks import (
 )
 from tocsin_api.routes.stopped_jobs import deletion_warnings
 
-T = TypeVar("T")
 # Order of the fields of a job document; a schedule lists the fields of all its kinds. Empty objects here hold the
 # user's own keys, which keep their order.
 _FIELD_ORDER: dict[str, Any] = JobDocument.model_validate(
@@ -176,7 +175,7 @@ def _respond(job: Job, warnings: Sequence[Problem], status: int = 200, **headers
     return as_json(job_view(job) | {"warnings": warnings}, status, {**headers, "etag": etag(job.version)})
 
 
-def rolled_back(conn: Connection, write: Callable[[Connection], T]) -> T:
+def rolled_back[T](conn: Connection, write: Callable[[Connection], T]) -> T:
     """Return the result of a write that is rolled back."""
     with conn.begin_nested() as savepoint:
         result = write(conn)

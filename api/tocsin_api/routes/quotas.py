@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from math import ceil
 from threading import Lock
-from typing import TypeVar
 
 from pydantic import Field
 from sqlalchemy import Connection
@@ -29,7 +28,6 @@ from tocsin_api.http.batching import MAX_WAITING
 from tocsin_api.http.request import Call, Operation
 from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, serialize
 
-T = TypeVar("T")
 MINUTE = 60.0
 
 
@@ -134,7 +132,7 @@ def counted_jobs(call: Call, refs: Sequence[JobRef]) -> int:
     return 0 if limit is None else usage.counted_jobs(call.settings.shards, call.namespace, refs)
 
 
-def within_quota(
+def within_quota[T](
     call: Call, resource: usage.Resource, partition: int, work: Callable[[Connection], T], planned: int = 0
 ) -> Callable[[Connection], T]:
     """Return `work` with a check that raises ApiError `quota_exceeded` if it increases the usage beyond the limit.

@@ -38,7 +38,7 @@ def install(app: Any, unchanged: Collection[str] = ()) -> dict[str, bool]:
                 is_new = row.pk is None
                 _save(row, changed)
                 written[name] = is_new
-        except (OperationalError, InterfaceError, ProgrammingError):
+        except OperationalError, InterfaceError, ProgrammingError:
             raise
         except Exception as error:  # an entry can hold any object
             log.error("beat_entry_refused name=%r error=%r: it is not in the table", name, error)

@@ -187,7 +187,7 @@ def _waiting_since(row: Row, times: RowTimes, now: datetime) -> datetime | None:
 def _period(row: Row) -> timedelta:
     try:
         return timedelta(**{str(row.interval__period): row.interval__every or 0})
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         raise RowError("the interval is not valid; choose one of up to 366 days") from None
 
 

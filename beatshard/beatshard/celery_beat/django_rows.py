@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, tzinfo
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from django.conf import settings
 from django.db import close_old_connections, router, transaction
@@ -25,7 +25,6 @@ from django_celery_beat.models import PeriodicTask
 _KEYS = 5000  # in one query
 _WRITES = 100  # rows in one transaction
 _TIMING = slice(3, 19)  # fields of Row that decide when the task runs
-T = TypeVar("T")
 
 
 class Row(NamedTuple):
@@ -137,7 +136,7 @@ def _table() -> Any:
     return PeriodicTask._default_manager.using(router.db_for_write(PeriodicTask)).order_by()
 
 
-def _slices(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def _slices[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     return (items[first : first + size] for first in range(0, len(items), size))
 
 

@@ -237,7 +237,7 @@ def _own_zone(name: str, value: schedules.crontab) -> str:
     zone = str(_own_now(name, value).tzinfo)
     try:
         return ZoneInfo(zone).key
-    except (ZoneInfoNotFoundError, ValueError):
+    except ZoneInfoNotFoundError, ValueError:
         detail = f"the time zone {zone!r} of its nowfun has no IANA name"
         raise EntryError(name, detail, 'use one such as ZoneInfo("Europe/Berlin")') from None
 

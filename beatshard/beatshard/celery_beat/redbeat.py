@@ -59,7 +59,7 @@ def read(app: Any, timeout: float) -> dict[str, dict[str, Any]]:
         try:
             entry = json.loads(definition, object_hook=_typed)
             entries[str(entry.pop("name"))] = entry | json.loads(meta or "{}", object_hook=_typed)
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             entries[str(entry_key)] = {"task": None, "damaged": True}
     return entries
 

@@ -338,7 +338,7 @@ def zone_of(app: Any) -> str:
     zone = str(getattr(app.timezone, "key", None) or app.timezone)
     try:
         ZoneInfo(zone)
-    except (ZoneInfoNotFoundError, ValueError):
+    except ZoneInfoNotFoundError, ValueError:
         raise EntryError(
             "*", f"the app's time zone {zone!r} has no IANA name", "set `timezone`, as in Europe/Berlin"
         ) from None

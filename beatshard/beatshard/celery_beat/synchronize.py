@@ -190,7 +190,8 @@ def _refuse_taken(namesakes: Iterable[Job], app: str) -> None:
             names_by_job.setdefault(owner, []).append(job.name)
     if names_by_job:
         raise ConflictError(
-            "\n".join(map(_conflict_message, names_by_job, names_by_job.values())), code="name_taken"
+            "\n".join(map(_conflict_message, names_by_job, names_by_job.values(), strict=False)),
+            code="name_taken",
         )
 
 
@@ -201,7 +202,9 @@ def _refuse_former(present: Iterable[Job], app: str) -> None:
         if (owner := _owner(job.document)) != app and not job.name.startswith(ROW_JOB):
             former.setdefault(owner, []).append(job.name)
     if former:
-        raise ConflictError("\n".join(map(_conflict_message, former, former.values())), code="name_taken")
+        raise ConflictError(
+            "\n".join(map(_conflict_message, former, former.values(), strict=False)), code="name_taken"
+        )
 
 
 def _reading(ref: JobRef) -> Callable[[Connection, object], Job]:

@@ -21,7 +21,6 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from kazoo.exceptions import NoAuthError, NoNodeError
 
@@ -39,7 +38,6 @@ from tocsin.ids import PARTITIONS
 from tocsin.library_versions import check_library_of
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 _TICKS_PER_SESSION = 4
 
 
@@ -107,7 +105,7 @@ class ZooKeeperCoordinator(HeldPartitions):
     def claims(self) -> dict[str, frozenset[int]]:
         return self._query(ZooKeeperSession.claims)
 
-    def _query(self, query: Callable[[ZooKeeperSession], T]) -> T:
+    def _query[T](self, query: Callable[[ZooKeeperSession], T]) -> T:
         """Answer a question in a session of its own, without becoming a member."""
         session = self._new_session(lambda _: None)
         try:

@@ -122,5 +122,5 @@ def _body(item: bytes) -> bytes:
     """Return the body of kombu's message; any other item as it is, to become a dead message."""
     try:
         return b64decode(json.loads(item)["body"])
-    except (ValueError, TypeError, LookupError, RecursionError):
+    except ValueError, TypeError, LookupError, RecursionError:
         return item

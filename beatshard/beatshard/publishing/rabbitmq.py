@@ -24,7 +24,7 @@ import logging
 import socket
 from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kombu.connection import Connection
 
@@ -37,13 +37,12 @@ from tocsin.config.settings import Settings
 from tocsin.runtime import crash_points
 from tocsin.telemetry.liveness import unlimited_wait
 
-T = TypeVar("T")
 FIRST_PAUSE = 0.1  # seconds
 MAX_PAUSE = 5.0  # seconds
 _CALM = 2 * MAX_PAUSE  # seconds without a refusal after which the pause is reset
 
 
-class ReturnedMessages(Generic[T]):
+class ReturnedMessages[T]:
     """Refused items in order. Times are monotonic seconds; used by one thread."""
 
     def __init__(self) -> None:

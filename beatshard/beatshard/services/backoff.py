@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tocsin import clock
-
-K = TypeVar("K", bound=Hashable)
 
 
 class _Pause(NamedTuple):
@@ -16,7 +14,7 @@ class _Pause(NamedTuple):
     until: float
 
 
-class Backoff(Generic[K]):
+class Backoff[K: Hashable]:
     """Pauses by key, each twice as long as the previous one. One thread changes them; any may call `oldest`."""
 
     def __init__(self, first: float = 1.0, longest: float = 30.0) -> None:

@@ -11,7 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
@@ -30,7 +30,6 @@ from tocsin.store.shards import Shard, connect
 from tocsin.store.shards.connections import session_settings
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 READ_INTERVAL = 5.0  # seconds
 _PAUSE_FACTOR = 20  # minimum pause as a multiple of the duration of the last read
 _MAX_AGE = 60.0  # seconds after which a state is outdated and no longer reported
@@ -92,7 +91,7 @@ class StateReader(PeriodicService):
     ) -> Counter[tuple[str, str, WaitCode]]:
         """Count the waiting runs by team, tier and cause; none if a shard that knows their causes fails."""
 
-        def run_in(shard: Shard, work: Callable[[psycopg.Connection[Any]], T]) -> T:
+        def run_in[T](shard: Shard, work: Callable[[psycopg.Connection[Any]], T]) -> T:
             if any(loop.down for loop in self._loops if loop.shard == shard):
                 raise ShardUnavailableError(f"shard {shard.name} is unreachable")
             connection = (
@@ -106,7 +105,7 @@ class StateReader(PeriodicService):
         wait_state = WaitState(self._settings, run_in)
         try:
             return Counter((run.team, run.tier, wait_state.cause_of(run)) for run in runs)
-        except (psycopg.Error, ShardUnavailableError):
+        except psycopg.Error, ShardUnavailableError:
             return Counter()
 
     def _served_queues(self) -> stuck.ServedQueues:
@@ -117,7 +116,7 @@ class StateReader(PeriodicService):
         try:
             with connect(first.shard.url, session=state.SESSION) as conn:
                 return stuck.served_queues(conn)
-        except (psycopg.Error, ShardUnavailableError):
+        except psycopg.Error, ShardUnavailableError:
             return None
 
 

@@ -16,7 +16,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar, TypeVarTuple
+from typing import NamedTuple
 
 import psycopg
 
@@ -26,8 +26,6 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards.kept_connections import KeptConnections
 from tocsin.telemetry.liveness import WatchedThread, note_progress, unlimited_wait
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 log = logging.getLogger(__name__)
 MIN_INTERVAL = 0.02  # seconds between two rounds, however often `wake` is called
 # Settings for short transactions; the idle timeout keeps a node that hangs from blocking the other nodes.
@@ -69,7 +67,9 @@ class PeriodicService(ABC):
     def run_round(self) -> float | None:
         """Do the work that is due; return the seconds until the next round, or None for `interval`."""
 
-    def attempt(self, item: str, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
+    def attempt[T, *Arguments](
+        self, item: str, work: Callable[[*Arguments], T], *arguments: *Arguments
+    ) -> T | None:
         """Return the result of one item's work; None if it fails, pauses after a failure, or the service stops.
 
         `item` names the item in logs and findings, and must be the same in each round.

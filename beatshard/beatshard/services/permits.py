@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from math import inf
-from typing import TypeVar
 
 from psycopg import Connection
 
@@ -37,7 +36,6 @@ from tocsin.store.shards.connections import transaction
 from tocsin.store.shards.day_ranges import groups
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
 SERVED_INTERVAL = 1.0  # seconds between two reads of the queues that have a worker
 MAX_WAITING_RUNS = 200  # waiting runs read per limit and shard in one round
@@ -237,7 +235,7 @@ class PermitGranter(PeriodicService):
                 self._run_in(shard, partial(queue.forget, runs=heads.gone))
         return waiting, shortened
 
-    def _read(
+    def _read[T](
         self, read: Callable[..., dict[RunKey, T]], runs: Sequence[RunKey], *, by_day: bool = False
     ) -> dict[RunKey, T]:
         """Return what a function reads about these runs, without those in unreachable shards."""
@@ -256,12 +254,12 @@ class PermitGranter(PeriodicService):
             for group in groups(keys, lambda key: key) if by_day else [keys]:
                 yield shard, group
 
-    def _run_in(self, shard: Shard, work: Callable[[Connection], T]) -> T:
+    def _run_in[T](self, shard: Shard, work: Callable[[Connection], T]) -> T:
         """Run `work` in a transaction of this shard, on a connection that this thread keeps."""
         with self._connections.use(shard) as conn, transaction(conn):
             return work(conn)
 
-    def _run_at(self, partition: int, work: Callable[[Connection], T]) -> T:
+    def _run_at[T](self, partition: int, work: Callable[[Connection], T]) -> T:
         """Run `work` in the shard that has this partition.
 
         If the partition has moved and this node does not know it yet, the old shard refuses the writes.

@@ -29,7 +29,7 @@ def zone_of(name: str | None) -> ZoneInfo:
         data = resources.files("tzdata").joinpath("zoneinfo", *(name or "UTC").split("/"))
         with data.open("rb") as file:
             return ZoneInfo.from_file(file, key=name or "UTC")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return zone_of("UTC")
 
 

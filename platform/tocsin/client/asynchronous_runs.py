@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from pydantic import PrivateAttr
-from typing import TypeVar
 
 from tocsin.client import payloads, wire
 from tocsin.client.results import LogLine, StreamItem
@@ -18,10 +17,6 @@ from tocsin.model.status import FINAL
 if TYPE_CHECKING:
     from tocsin.client.asynchronous import AsyncClient
     from tocsin.workflows.messages import Method
-
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 
 
 class AsyncRun(RunOut):
@@ -64,8 +59,8 @@ class AsyncRun(RunOut):
         return self._client.logs(self.run_id, attempt=attempt, follow=follow)
 
 
-class AsyncWorkflowRun(AsyncRun, Generic[R]):
-    """Run of a workflow whose function returns `R`."""
+class AsyncWorkflowRun[R = Any](AsyncRun):
+    """Run of a workflow whose function returns `R`, which is `Any` for a workflow given by its name."""
 
     answer_id: str | None = None  # ID of the update that was sent with the start
     repeated_calls: list[CallsOut] | None = None  # after `reset`
@@ -107,7 +102,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     @overload
     async def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
     @overload
-    async def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    async def signal[**P](self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
     async def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
         """Send a signal, given by its name or by a method that declares its types: `Basket.close`."""
         if self._options.get("id") is not None:
@@ -122,7 +117,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     @overload
     async def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    async def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def query[**P, T](self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises the same errors as `AsyncClient.ask_workflow`."""
         return await self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs, **self._options)
@@ -130,7 +125,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     @overload
     async def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    async def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def update[**P, T](self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result. Raises the same errors as `AsyncClient.ask_workflow`."""
         return await self._client.ask_workflow(
@@ -140,7 +135,7 @@ class AsyncWorkflowRun(AsyncRun, Generic[R]):
     @overload
     async def answer(self, /, *, id: str | None = None, timeout: float = wire.POLL) -> Any: ...
     @overload
-    async def answer(
+    async def answer[T](
         self, update: Method[..., T], /, *, id: str | None = None, timeout: float = wire.POLL
     ) -> T: ...
     async def answer(self, update: Any = "", /, *, id: str | None = None, timeout: float = wire.POLL) -> Any:

@@ -14,7 +14,7 @@ import os
 import ssl
 import threading
 from http.cookiejar import CookieJar
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 import httpx
 
@@ -24,7 +24,6 @@ from tocsin.config.proxies import proxy_url_for
 MAX_CONNECTIONS = 100
 MAX_WAITING_CONNECTIONS = 500  # in addition, so that requests that the server holds do not block the others
 MAX_IDLE_SECONDS = 5.0  # shorter than the idle timeout of servers and load balancers
-H = TypeVar("H", httpx.Client, httpx.AsyncClient)
 
 
 def _tls_context(server: Server) -> ssl.SSLContext:
@@ -35,7 +34,7 @@ def _tls_context(server: Server) -> ssl.SSLContext:
     return context
 
 
-class _BasePool(Generic[H]):
+class _BasePool[H: (httpx.Client, httpx.AsyncClient)]:
     """Idle httpx clients, which share their cookies and TLS settings."""
 
     _http_class: type[H]

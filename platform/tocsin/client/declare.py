@@ -16,11 +16,10 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic.alias_generators import to_camel
 
-T = TypeVar("T")
 # Arguments of the decorator that are fields of the task, by its kind.
 _TASK_FIELDS = {
     "celery": ("queue", "exchange", "routing_key", "priority", "expires", "headers", "completion"),
@@ -65,7 +64,7 @@ _WORKFLOW = "tocsin.workflows.definitions.Workflow"
 _jobs: list[Declaration] = []
 
 
-def job(
+def job[T](
     schedule: str | Mapping[str, Any] | None = None,
     *,
     time_zone: str | None = None,

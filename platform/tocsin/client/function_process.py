@@ -96,7 +96,7 @@ def _report_of(result: Any) -> str:
     """Return the report of a result. A function that has done its work does not fail for its return value."""
     try:
         return f"result\n{json.dumps(result, default=str, allow_nan=False)}"
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return f"repr\n{json.dumps(repr(result))}"
 
 

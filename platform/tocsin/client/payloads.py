@@ -338,7 +338,7 @@ def _with_sealed_workflow(job: Mapping[str, Any], workflow: dict[str, Any]) -> M
 
     plain = job["task"]["workflow"]
     if plain.get("args"):
-        workflow["args"] = list(map(choose, plain["args"], workflow["args"]))
+        workflow["args"] = list(map(choose, plain["args"], workflow["args"], strict=False))
     if plain.get("kwargs"):
         workflow["kwargs"] = {
             name: choose(plain["kwargs"].get(name), value) for name, value in workflow["kwargs"].items()

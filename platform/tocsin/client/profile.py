@@ -49,7 +49,7 @@ def load_all() -> Profiles:
         return Profiles(
             document["current"], {name: Profile(**fields) for name, fields in document["profiles"].items()}
         )
-    except (OSError, ValueError, TypeError, KeyError, AttributeError):
+    except OSError, ValueError, TypeError, KeyError, AttributeError:
         return Profiles()
 
 

@@ -7,12 +7,11 @@ argument of its function, and PEP 612 allows no keyword options next to a ParamS
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate
 
 from tocsin.workflows import keywords
 from tocsin.workflows.keywords import StartKeywords
 
-P = ParamSpec("P")
 IfRunning = keywords.IfRunning | None
 IfEnded = keywords.IfEnded | None
 Tier = keywords.Tier | None
@@ -21,7 +20,7 @@ Message = str | Callable[[Any], Any] | tuple[Any, ...] | Mapping[str, Any]
 """Message of a start: `"stop"`, `(Basket.add, "tea")` or `{"name": "add", "kwargs": {"item": "tea"}}`."""
 
 
-def start_message(
+def start_message[**P](
     method: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs
 ) -> Message:
     """Return the signal or update of a start, with arguments that mypy checks: `start_message(Basket.add, "tea")`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     import httpx
@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from tocsin.transactions import Database
     from tocsin.workflows.catalog import Catalog
     from tocsin.workflows.host import Host
-
-R = TypeVar("R")
 
 
 class Substitute(Protocol):
@@ -35,7 +33,7 @@ class Substitute(Protocol):
     def worker(self, catalog: Catalog, host: Host) -> AbstractContextManager[None]:
         """Take the place of a `tocsin.Worker` inside the block."""
 
-    async def call_async(self, function: Callable[[], R]) -> R:
+    async def call_async[R](self, function: Callable[[], R]) -> R:
         """Call one of the other methods for async code."""
 
 
@@ -43,12 +41,12 @@ class Substitute(Protocol):
 current: Substitute | None = None
 
 
-def call(function: Callable[..., R], *args: Any) -> R:
+def call[R](function: Callable[..., R], *args: Any) -> R:
     """Call the substitute for a `Client`."""
     return function(*args)
 
 
-async def acall(function: Callable[..., R], *args: Any) -> R:
+async def acall[R](function: Callable[..., R], *args: Any) -> R:
     """Call the substitute for an `AsyncClient`."""
     assert current is not None
     return await current.call_async(partial(function, *args))

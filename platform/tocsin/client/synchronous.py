@@ -9,11 +9,10 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 from urllib.parse import quote, unquote
 
 import httpx
-from typing import TypeVar
 
 from tocsin.client import batches, outbox, payloads, substitute, wire
 from tocsin.client.connections import Pool
@@ -196,7 +195,7 @@ class Client:
                     for line in lines:
                         if line.strip():
                             yield json.loads(line)
-        except (httpx.ReadError, httpx.RemoteProtocolError, httpx.ReadTimeout):
+        except httpx.ReadError, httpx.RemoteProtocolError, httpx.ReadTimeout:
             return
         except httpx.HTTPError as error:
             raise UnreachableError(wire.text_of(error), code="unreachable", request=name) from error

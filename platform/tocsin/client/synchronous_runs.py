@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from pydantic import PrivateAttr
-from typing import TypeVar
 
 from tocsin.client import payloads, wire
 from tocsin.client.results import LogLine, StreamItem
@@ -18,10 +17,6 @@ from tocsin.model.status import FINAL
 if TYPE_CHECKING:
     from tocsin.client.synchronous import Client
     from tocsin.workflows.messages import Method
-
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R", default=Any)  # result type; Any for a workflow given by its name
 
 
 class Run(RunOut):
@@ -62,8 +57,8 @@ class Run(RunOut):
         return self._client.logs(self.run_id, attempt=attempt, follow=follow)
 
 
-class WorkflowRun(Run, Generic[R]):
-    """Run of a workflow whose function returns `R`."""
+class WorkflowRun[R = Any](Run):
+    """Run of a workflow whose function returns `R`, which is `Any` for a workflow given by its name."""
 
     answer_id: str | None = None  # ID of the update that was sent with the start
     repeated_calls: list[CallsOut] | None = None  # after `reset`
@@ -105,7 +100,7 @@ class WorkflowRun(Run, Generic[R]):
     @overload
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
     @overload
-    def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    def signal[**P](self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
     def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> None:
         """Send a signal, given by its name or by a method that declares its types: `Basket.close`."""
         if self._options.get("id") is not None:
@@ -118,7 +113,7 @@ class WorkflowRun(Run, Generic[R]):
     @overload
     def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def query[**P, T](self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     def query(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises the same errors as `Client.ask_workflow`."""
         return self._client.ask_workflow(self.run_id, name, *args, kwargs=kwargs, **self._options)
@@ -126,7 +121,7 @@ class WorkflowRun(Run, Generic[R]):
     @overload
     def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def update[**P, T](self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     def update(self, name: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result. Raises the same errors as `Client.ask_workflow`."""
         return self._client.ask_workflow(
@@ -136,7 +131,7 @@ class WorkflowRun(Run, Generic[R]):
     @overload
     def answer(self, /, *, id: str | None = None, timeout: float = wire.POLL) -> Any: ...
     @overload
-    def answer(
+    def answer[T](
         self, update: Method[..., T], /, *, id: str | None = None, timeout: float = wire.POLL
     ) -> T: ...
     def answer(self, update: Any = "", /, *, id: str | None = None, timeout: float = wire.POLL) -> Any:

@@ -151,7 +151,7 @@ def server_time(headers: Mapping[str, str]) -> datetime | None:
     """Return the time of a response's Date header; None if it is missing or invalid."""
     try:
         return parsedate_to_datetime(headers["date"]).astimezone(UTC)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

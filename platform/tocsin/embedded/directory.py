@@ -30,7 +30,7 @@ class Home:
         self.path = Path(tempfile.mkdtemp(prefix=f"tocsin-{name}-")) if path is None else path.resolve()
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             raise EmbeddedServerError(
                 f"{self.path} is not a directory; use a directory, or a path where one can be created"
             ) from None

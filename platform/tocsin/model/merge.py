@@ -124,7 +124,7 @@ def is_same(old: Any, new: Any) -> bool:
     if isinstance(old, dict) and isinstance(new, dict):
         return old.keys() == new.keys() and all(is_same(old[key], new[key]) for key in old)
     if isinstance(old, list) and isinstance(new, list):
-        return len(old) == len(new) and all(map(is_same, old, new))
+        return len(old) == len(new) and all(map(is_same, old, new, strict=False))
     return old == new and isinstance(old, bool) == isinstance(new, bool)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
@@ -60,15 +60,12 @@ _PATTERNS = {
 }
 
 
-_M = TypeVar("_M", bound=BaseModel)
-
-
 def parse_job(raw: Any) -> JobDocument:
     """Return the job document in decoded JSON. Raises InvalidError with every problem."""
     return parse(JobDocument, raw)
 
 
-def parse(model: type[_M], raw: Any) -> _M:
+def parse[M: BaseModel](model: type[M], raw: Any) -> M:
     """Return a document of this model. Raises InvalidError with every problem."""
     try:
         return model.model_validate(raw)
@@ -159,7 +156,7 @@ def _value_at(path: Sequence[str | int], raw: Any) -> Any:
     for part in path:
         try:
             raw = raw[part]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             return None
     return raw
 

@@ -42,7 +42,7 @@ def read_callback_token(text: str | None) -> UUID | None:
         return None
     try:
         secret = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return None
     return lease_token(secret) if len(secret) == SECRET_BYTES else None
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 import httpx
@@ -39,7 +39,6 @@ from tocsin.workflows.simulator.simulated_run import SimulatedRun
 from tocsin.workflows.simulator.simulation import Simulation, cancellation
 from tocsin.workflows.team_code.checks import UnsafeWorkflowError, check
 
-R = TypeVar("R")
 _STATUSES = {JsonError: 400, NotFoundError: 404, ConflictError: 409}
 
 
@@ -68,7 +67,7 @@ class Server:
             self.simulation.workers.remove((catalog, host))
             host.cancel_calls()
 
-    async def call_async(self, function: Callable[[], R]) -> R:
+    async def call_async[R](self, function: Callable[[], R]) -> R:
         """Call a function of this server for async code, whose loop runs the async activities meanwhile."""
         return await callers.in_thread(function)
 

@@ -64,5 +64,5 @@ def _names_in_defaults(code: CodeType) -> set[str]:
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(code)))
         return names_in_defaults(next(node for node in ast.walk(tree) if isinstance(node, ast.arguments)))
-    except (OSError, SyntaxError, StopIteration):
+    except OSError, SyntaxError, StopIteration:
         return {"defaults"}

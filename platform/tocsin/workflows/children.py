@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Mapping
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, overload
 
 from tocsin.errors import Problem
 from tocsin.workflows.event_loop.loop import StoppableFuture
 from tocsin.workflows.options import OptionError, WorkflowOptions
 
-P = ParamSpec("P")
-R = TypeVar("R")
 # Fields of a request that earlier releases read. All other options are in its field `options`.
 _OWN_FIELDS = ("id", "pool", "concurrency", "onParentEnd")
 _NEW_OPTIONS = WorkflowOptions.model_fields.keys() - {"id", "pool", "concurrency", "on_parent_end", "trusted"}
@@ -52,7 +50,7 @@ def with_handle(options: WorkflowOptions) -> WorkflowOptions:
     )
 
 
-class ChildHandle(StoppableFuture, Generic[R]):
+class ChildHandle[R](StoppableFuture):
     """Future of a child workflow that has started; `id` is the child's workflow ID.
 
     Use it like a task of asyncio: await it, pass it to `asyncio.wait`, or call `cancel()`, `done()` and `result()`.
@@ -69,7 +67,7 @@ class ChildHandle(StoppableFuture, Generic[R]):
     @overload
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]: ...
     @overload
-    def signal(
+    def signal[**P](
         self, name: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, None]: ...
     def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:

@@ -24,7 +24,7 @@ from datetime import datetime
 from enum import Enum
 from functools import partial
 from random import Random
-from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, NoReturn, Protocol, Unpack, overload
 from uuid import UUID
 
 from tocsin.workflows import hooks, messages, messaging, steps
@@ -57,12 +57,6 @@ from tocsin.workflows.options import (
     refuse_long_attempt,
 )
 from tocsin.workflows.values import data
-
-P = ParamSpec("P")
-R = TypeVar("R")
-F = TypeVar("F", bound=Callable[..., Any])
-S = TypeVar("S", bound=str | float | None)  # values that JSON does not change
-H = TypeVar("H", bound=hooks.Hook)
 
 
 class WorkflowLogger(logging.LoggerAdapter[logging.Logger]):
@@ -101,7 +95,7 @@ class WorkflowHandle:
     @overload
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]: ...
     @overload
-    def signal(
+    def signal[**P](
         self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, None]: ...
     def signal(self, name: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
@@ -164,9 +158,9 @@ class WorkflowApi(DefiningDecorator):
     logger = WorkflowLogger()  # `workflow.logger.info("charged %s", order)` is silent in replays
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Workflow[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Workflow[P, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, /, *, name: str = "", **options: Unpack[WorkflowKeywords]
     ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
     def __call__(self, function: Any = None, /, *, name: str = "", **options: Any) -> Any:
@@ -225,8 +219,8 @@ class WorkflowApi(DefiningDecorator):
 
     @overload
     def side_effect(self, function: Callable[[], Enum | None]) -> Any: ...  # a StrEnum returns as a str
-    @overload
-    def side_effect(self, function: Callable[[], S]) -> S: ...
+    @overload  # values that JSON does not change
+    def side_effect[S: str | float | None](self, function: Callable[[], S]) -> S: ...
     @overload
     def side_effect(self, function: Callable[[], object]) -> Any: ...
     def side_effect(self, function: Callable[[], Any]) -> Any:
@@ -323,9 +317,9 @@ class WorkflowApi(DefiningDecorator):
         current("workflow.continue_as_new").continue_as_new(args, kwargs)
 
     @overload
-    def signal(self, function: F, *, name: str = "") -> F: ...
+    def signal[F: Callable[..., Any]](self, function: F, *, name: str = "") -> F: ...
     @overload
-    def signal(self, *, name: str) -> Callable[[F], F]: ...
+    def signal[F: Callable[..., Any]](self, *, name: str) -> Callable[[F], F]: ...
     def signal(self, function: Any = None, *, name: str = "") -> Any:
         """Define the function for signals, inside a workflow: `@workflow.signal`, or `@workflow.signal(name="paid")`.
 
@@ -337,9 +331,9 @@ class WorkflowApi(DefiningDecorator):
         return function
 
     @overload
-    def query(self, function: F, *, name: str = "") -> F: ...
+    def query[F: Callable[..., Any]](self, function: F, *, name: str = "") -> F: ...
     @overload
-    def query(self, *, name: str) -> Callable[[F], F]: ...
+    def query[F: Callable[..., Any]](self, *, name: str) -> Callable[[F], F]: ...
     def query(self, function: Any = None, *, name: str = "") -> Any:
         """Define the function for queries, inside a workflow: `@workflow.query`, or `@workflow.query(name="total")`.
 
@@ -352,9 +346,9 @@ class WorkflowApi(DefiningDecorator):
         return function
 
     @overload
-    def update(self, function: Callable[P, R], *, name: str = "") -> messages.Update[P, R]: ...
+    def update[**P, R](self, function: Callable[P, R], *, name: str = "") -> messages.Update[P, R]: ...
     @overload
-    def update(self, *, name: str) -> Callable[[Callable[P, R]], messages.Update[P, R]]: ...
+    def update[**P, R](self, *, name: str) -> Callable[[Callable[P, R]], messages.Update[P, R]]: ...
     def update(self, function: Any = None, *, name: str = "") -> Any:
         """Define the function for updates, inside a workflow: `@workflow.update`, or `@workflow.update(name="add")`.
 
@@ -372,9 +366,9 @@ class ActivityDecorator(Protocol):
     """Result of `activity(timeout=…)`, which makes a sync or async function an activity."""
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Activity[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Activity[P, R]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Activity[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Activity[P, R]: ...
 
 
 class ActivityApi(DefiningDecorator):
@@ -383,9 +377,9 @@ class ActivityApi(DefiningDecorator):
     once = staticmethod(steps.once)
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Activity[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Activity[P, R]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Activity[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Activity[P, R]: ...
     @overload
     def __call__(
         self,
@@ -445,7 +439,7 @@ class ActivityApi(DefiningDecorator):
         """Add a value to the stream of the activity's workflow, without waiting. Raises as `heartbeat` does."""
         current_activity("activity.emit").emit(*_item(value))
 
-    def around(self, hook: H) -> H:
+    def around[H: hooks.Hook](self, hook: H) -> H:
         """Run a generator function around each attempt of all activities of this process, in the attempt's thread.
 
             @activity.around

@@ -22,12 +22,9 @@ from types import MethodType
 from typing import (
     Any,
     Concatenate,
-    Generic,
     NoReturn,
-    ParamSpec,
     Protocol,
     Self,
-    TypeVar,
     Unpack,
     cast,
     overload,
@@ -58,10 +55,6 @@ from tocsin.workflows.registry import made_by_workflows
 from tocsin.workflows.values import data
 from tocsin.workflows.values.signatures import inherited_by
 
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-R = TypeVar("R")
-Owner = TypeVar("Owner")
 _NO_OBJECT = object()  # takes the place of `self` until a worker gets the object
 _CODE = ("__code__", "__defaults__", "__kwdefaults__")
 
@@ -73,7 +66,7 @@ class Caller(Protocol):
     last_run_id: str
 
     def may_decide(self) -> None: ...
-    def checked(self, encode: Callable[..., R], *args: Any) -> R: ...
+    def checked[R](self, encode: Callable[..., R], *args: Any) -> R: ...
     def activity(
         self, request: Activity[..., Any], values: data.Arguments, payload: Payload | None = None
     ) -> asyncio.Future[Any]: ...
@@ -100,14 +93,14 @@ def calling_workflow(name: str, fix: str = "call it in a function with @workflow
         raise OutsideError(f"{name} is only available in workflows: {fix}") from None
 
 
-def checked(encode: Callable[..., R], *args: Any) -> R:
+def checked[R](encode: Callable[..., R], *args: Any) -> R:
     """Encode a value; the workflow whose code runs, if any, records a refusal."""
     workflow = caller.get(None)
     return encode(*args) if workflow is None else workflow.checked(encode, *args)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Activity(Generic[P, R]):
+class Activity[**P, R]:
     """Function that workflows execute durably. Call it in a workflow and await the result, of type `R`."""
 
     name: str
@@ -140,7 +133,7 @@ class Activity(Generic[P, R]):
         return when_awaited(lambda: current_workflow.activity(self, payload.fields, payload))
 
     @overload
-    def __get__(
+    def __get__[**Q, Owner](
         self: Activity[Concatenate[Owner, Q], R], instance: Owner | None, owner: type[Owner]
     ) -> Activity[Q, R]: ...
     @overload
@@ -202,7 +195,7 @@ class Activity(Generic[P, R]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Workflow(Generic[P, R]):
+class Workflow[**P, R]:
     """Durable asyncio function. If another workflow calls it, its code becomes a part of that workflow."""
 
     name: str
@@ -262,7 +255,7 @@ class Workflow(Generic[P, R]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Start(Generic[R]):
+class Start[R]:
     """Workflow with the arguments to start it."""
 
     workflow: Workflow[..., R]
@@ -279,7 +272,7 @@ async def elsewhere(*args: Any, **kwargs: Any) -> Any:
     raise TypeError("a workflow that is called by its name has no code here: start it with .child(…)")
 
 
-def _of_class(method: Activity[..., R], cls: type) -> Activity[..., R]:
+def _of_class[R](method: Activity[..., R], cls: type) -> Activity[..., R]:
     """Return a method as an activity of this class, which has a name of its own if the class inherits it."""
     attribute = method.function.__name__
     if attribute in vars(cls) or inspect.getattr_static(cls, attribute, None) is not method:

@@ -15,9 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Concatenate, Generic, TypeVarTuple, overload
-
-from typing import ParamSpec, TypeVar
+from typing import Any, Concatenate, overload
 
 from tocsin.workflows.definitions import Workflow
 from tocsin.workflows.history.event_data import EventData
@@ -25,15 +23,12 @@ from tocsin.workflows.history.events import Event, Kind
 from tocsin.workflows.history.rules import chapter_rules
 from tocsin.workflows.values import data
 
-P = ParamSpec("P", default=...)
-R = TypeVar("R", default=Any)
-Args = TypeVarTuple("Args")
 Function = Callable[..., Any]
-Method = Callable[Concatenate[Any, P], R]  # declaration of a message
+type Method[**P, R] = Callable[Concatenate[Any, P], R]  # declaration of a message
 
 
 @dataclass(slots=True)
-class Update(Generic[P, R]):
+class Update[**P = ..., R = Any]:
     """Function that handles updates. `validator` sets another one that can refuse them by raising."""
 
     function: Callable[P, R]
@@ -46,7 +41,9 @@ class Update(Generic[P, R]):
     @overload
     def validator(self, function: Callable[P, object]) -> Function: ...
     @overload  # arguments arrive by position, so the validator may give them other names
-    def validator(self: Callable[[*Args], object], function: Callable[[*Args], object]) -> Function: ...
+    def validator[*Args](
+        self: Callable[[*Args], object], function: Callable[[*Args], object]
+    ) -> Function: ...
     def validator(self: Any, function: Function) -> Function:
         """`@change.validator`: runs first, with the same arguments; an exception refuses the update.
 

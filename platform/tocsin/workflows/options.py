@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Literal, TypedDict, TypeVar
+from typing import Any, Literal, TypedDict
 
 from pydantic import Field, ValidationError, field_validator, model_validator
 from pydantic.alias_generators import to_camel, to_snake
@@ -263,15 +263,14 @@ class OptionError(InvalidError, ValueError):
     """Unknown option of an activity or workflow, or an invalid value."""
 
 
-_Options = TypeVar("_Options", ActivityOptions, WorkflowOptions)
-
-
 def given(**options: Any) -> dict[str, Any]:
     """Return the options that have a value."""
     return {name: value for name, value in options.items() if value is not NOT_GIVEN}
 
 
-def changed(base: _Options, options: Mapping[str, Any], target: str) -> _Options:
+def changed[Options: (ActivityOptions, WorkflowOptions)](
+    base: Options, options: Mapping[str, Any], target: str
+) -> Options:
     """Return `base` with some options changed. `target` names the function in errors. Raises OptionError."""
     document = to_document(options, type(base), target)
     # As in a client, None stands for the default.

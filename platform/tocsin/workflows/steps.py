@@ -16,7 +16,7 @@ import json
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from tocsin.config.variables import read_variable
 from tocsin.transactions import Database, TransactionError, adapt
@@ -25,7 +25,6 @@ from tocsin.workflows.activity_context import ActivityCancelled, current
 from tocsin.workflows.errors import PermanentError
 from tocsin.workflows.values import data
 
-R = TypeVar("R")
 # Index: tocsin_steps_pkey.
 _INSERT = "INSERT INTO tocsin_steps (key) VALUES (%(key)s) ON CONFLICT DO NOTHING RETURNING key"
 _READ = "SELECT result FROM tocsin_steps WHERE key = %(key)s"
@@ -44,7 +43,7 @@ class _Rollback(Exception):
     """Request to roll back the transaction of a step that an earlier attempt has committed."""
 
 
-class Step(Generic[R]):
+class Step[R]:
     """Context manager that `activity.once` returns, for `with` or `async with`."""
 
     def __init__(self, connection: Any, result_type: Any, name: str) -> None:
@@ -180,7 +179,7 @@ class Step(Generic[R]):
 
 
 @overload
-def once(connection: Any, result_type: type[R], *, name: str = "") -> Step[R]: ...
+def once[R](connection: Any, result_type: type[R], *, name: str = "") -> Step[R]: ...
 @overload
 def once(connection: Any, result_type: Any = ..., *, name: str = "") -> Step[Any]: ...
 def once(connection: Any, result_type: Any = Any, *, name: str = "") -> Step[Any]:

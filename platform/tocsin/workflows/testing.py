@@ -29,7 +29,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, overload
 
 from tocsin.model.tasks.workflow_task import WorkflowTask
 from tocsin.workflows.definitions import Workflow
@@ -46,31 +46,28 @@ from tocsin.workflows.simulator.stand_ins import no_worker as no_worker
 from tocsin.workflows.team_code.checks import UnsafeWorkflowError, check
 from tocsin.workflows.values import data
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 
 # Options cannot be combined with a ParamSpec. Each later overload requires one, so other calls are checked.
 # fmt: off
 @overload
-def run(workflow: Workflow[P, R], *args: P.args, **kwargs: P.kwargs) -> Done[R]: ...
+def run[**P, R](workflow: Workflow[P, R], *args: P.args, **kwargs: P.kwargs) -> Done[R]: ...
 @overload
-def run(
+def run[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None, order: Any = None,
     now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Done[R]: ...
 @overload
-def run(
+def run[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: random.Random | None,
     now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Done[R]: ...
 @overload
-def run(
+def run[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
     now: datetime, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Done[R]: ...
 @overload
-def run(
+def run[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
     now: datetime = START, context: Mapping[str, str] | None, **kwargs: Any,
 ) -> Done[R]: ...
@@ -85,24 +82,24 @@ def run(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Done[Any]:
 
 # fmt: off
 @overload
-def start(workflow: Workflow[P, R], *args: P.args, **kwargs: P.kwargs) -> Flow[R]: ...
+def start[**P, R](workflow: Workflow[P, R], *args: P.args, **kwargs: P.kwargs) -> Flow[R]: ...
 @overload
-def start(
+def start[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None, order: Any = None,
     now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Flow[R]: ...
 @overload
-def start(
+def start[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: random.Random | None,
     now: datetime = START, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Flow[R]: ...
 @overload
-def start(
+def start[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
     now: datetime, context: Mapping[str, str] | None = None, **kwargs: Any,
 ) -> Flow[R]: ...
 @overload
-def start(
+def start[R](
     workflow: Workflow[..., R], *args: Any, activities: StandIns | None = None, order: Any = None,
     now: datetime = START, context: Mapping[str, str] | None, **kwargs: Any,
 ) -> Flow[R]: ...

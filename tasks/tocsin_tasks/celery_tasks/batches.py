@@ -19,7 +19,7 @@ from itertools import islice
 from math import inf
 from queue import Empty, LifoQueue
 from threading import Lock, Timer
-from typing import Any, TypeVar
+from typing import Any
 
 from celery import Celery
 
@@ -32,7 +32,6 @@ from tocsin_tasks.celery_tasks.producers import (
     PipelinedProducer,
 )
 
-T = TypeVar("T")
 BATCH_SECONDS = 0.1  # after which a batch takes no further task
 BLOCKED_SECONDS = 0.25
 MAX_UNCONFIRMED = 50  # tasks, so that their results are stored while the next ones are sent
@@ -86,7 +85,7 @@ class Batch:
                     raise BrokerOutageError(error) from error
             with producer.for_task(partial(self._current.check, check), on_error):
                 yield producer
-        except (BrokerError, InvalidMessageError):
+        except BrokerError, InvalidMessageError:
             self.is_broken = True
             raise
 
@@ -133,7 +132,7 @@ class Batches:
         self._idle_producers: LifoQueue[PipelinedProducer] = LifoQueue()
         self._lock = Lock()
 
-    async def send(
+    async def send[T](
         self,
         job_name: str,
         work: Callable[[Batch], T],

@@ -108,7 +108,7 @@ def _crontab(cron: str, zone: str) -> Any:
     try:
         minute, hour, day, month, weekday = cron.split()
         crontab = schedules.crontab(minute, hour, weekday, day, month)
-    except (ValueError, schedules.ParseException):  # the job was edited instead of its row
+    except ValueError, schedules.ParseException:  # the job was edited instead of its row
         return None
     crontab.tz = ZoneInfo(zone)
     return crontab

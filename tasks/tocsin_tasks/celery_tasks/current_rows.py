@@ -78,7 +78,7 @@ class CurrentRows:
             if not _is_due(row, schedule, scheduled_at):
                 raise _row_changed("has other times now")
             return _task(row)
-        except (ValueError, TypeError, OverflowError, schedules.ParseException):
+        except ValueError, TypeError, OverflowError, schedules.ParseException:
             raise _row_changed("is not valid") from None
 
     def _read_with_next(self, job_name: str, pk: int) -> dict[int, Any] | None:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 from celery import Celery, states
@@ -44,7 +44,6 @@ from tocsin_tasks.celery_tasks.tracking.reports import RETRY_PAUSE, api_problem
 from tocsin_tasks.celery_tasks.tracking.steps import change_marker
 from tocsin_tasks.execution.outcome import Failed, Outcome, Resume, Succeeded, failed
 
-T = TypeVar("T")
 REPORT_SECONDS = REQUEST_SECONDS + 2 * RETRY_PAUSE  # in which a live worker reaches an API that is back
 OUTAGE_INTERVAL = timedelta(seconds=10)
 MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL = 5.0, 3600.0  # seconds; the interval doubles
@@ -171,7 +170,7 @@ class Inquirer:
                 raise NoEvidenceError(f"the API at {self._api} takes no reports: {problem}")
             await asyncio.sleep(RETRY_PAUSE)
 
-    def _in_thread(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def _in_thread[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         return asyncio.get_running_loop().run_in_executor(self._threads, function)
 
 

@@ -33,7 +33,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from threading import Lock
-from typing import Any, TypeVar
+from typing import Any
 from uuid import NAMESPACE_URL, uuid5
 
 from celery import Celery, Task
@@ -94,7 +94,6 @@ from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.own_broker import OwnBrokerApp
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 _THREADS = 4
 _FAILING = 5.0  # seconds of failed sendings after which the worker is not ready
 _REGISTRATION_INTERVAL, _REGISTRATION_RETRY = 600.0, 10.0  # seconds
@@ -166,12 +165,12 @@ class CeleryRunner(Runner):
     def _name_of(self, app: Celery) -> str:
         return self._beat.name if self._beat else app.main or "celery"
 
-    def _submit(self, function: Callable[[], T]) -> Future[T]:
+    def _submit[T](self, function: Callable[[], T]) -> Future[T]:
         return self._threads.submit(
             function if self._context is None else partial(self._context.run, function)
         )
 
-    def _in_thread(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def _in_thread[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         return asyncio.wrap_future(self._submit(function))
 
     def problems(self) -> list[str]:
@@ -374,7 +373,7 @@ class CeleryRunner(Runner):
                 # The lock of an earlier attempt has the same task ID.
                 is_own_lock = claimed.lease.attempt > 1 and producer.published == published
                 _check_not_skipped(result, None if is_own_lock else task_id)
-        except (OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError):
+        except OtherWorkerError, _MissedTimeError, WithdrawnError, BrokerError:
             raise
         except Exception as error:
             raise _AppError from error

@@ -143,7 +143,7 @@ class StoredStep(Document):
 def _broker_id(address: str) -> str:
     try:
         return topology.broker_id(*json.loads(address))
-    except (ImportError, KeyError, ValueError):  # a transport that this process lacks
+    except ImportError, KeyError, ValueError:  # a transport that this process lacks
         return address
 
 

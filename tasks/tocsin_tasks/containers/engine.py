@@ -16,7 +16,7 @@ import logging
 import queue
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 import requests
 import urllib3
@@ -27,7 +27,6 @@ from tocsin.errors import InvalidError, Problem, TocsinError
 from tocsin.telemetry.liveness import WatchedThread
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 THREADS = 8
 ANSWER_SECONDS = 60
 FIRST_ANSWER_SECONDS = 10
@@ -121,7 +120,7 @@ class Engine:
         for _ in range(self._threads):
             self._work.put(None)
 
-    async def call(self, work: Callable[[APIClient], T]) -> T:
+    async def call[T](self, work: Callable[[APIClient], T]) -> T:
         """Return the function's result. Raises RefusedError, EngineDownError, and the function's own errors."""
         future: Future[T] = Future()
         self._work.put((future, work))

@@ -97,7 +97,7 @@ async def read(
             await connection.call(request, frames, head_only=False)
         finally:
             connection.close()
-    except (ResponseError, OSError):
+    except ResponseError, OSError:
         return False
     frames.end()
     return frames.status == 200

@@ -125,7 +125,7 @@ def _start(
             raise LostError("another attempt has replaced the container") from None
         _remove(client, container)
         raise
-    except (APIError, RefusedError):
+    except APIError, RefusedError:
         _remove(client, container)
         raise
     return PlacedContainer(id=container, attempt=attempt)

@@ -19,7 +19,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from docker import APIClient
 from docker.errors import APIError
@@ -45,7 +45,6 @@ from tocsin_tasks.execution.outcome import Outcome, failed
 from tocsin_tasks.execution.runner import Runner
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 AGAIN_SECONDS = 1.0  # between two calls while the engine does not respond
 LAST_LINES_SECONDS = 5.0  # limit for following the log of an ended container
 KILLED_SECONDS = 30.0  # limit for the end of a killed container
@@ -285,7 +284,7 @@ class _Container:
         except (TocsinError, *_FAULTS) as error:
             logger.warning("container_not_removed run_id=%s error=%s", self._attempt.key, error)
 
-    async def _call(self, work: Callable[[APIClient], T]) -> T:
+    async def _call[T](self, work: Callable[[APIClient], T]) -> T:
         """Call the engine, repeatedly while it does not respond and the lease is valid. Raises LostError."""
 
         def checked(client: APIClient) -> T:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 import psycopg
 
@@ -33,8 +32,6 @@ from tocsin.store.workflows.workflow_tasks import extra_seconds
 
 logger = logging.getLogger(__name__)
 REFRESH_SECONDS = 0.2
-
-T = TypeVar("T")
 
 
 class RunStore:
@@ -126,7 +123,7 @@ class RunStore:
 
         return await self._run(statement, extra_seconds(result.workflow_task for result in results))
 
-    async def _run(self, statement: Callable[[Connection], Awaitable[T]], extra_seconds: float = 0.0) -> T:
+    async def _run[T](self, statement: Callable[[Connection], Awaitable[T]], extra_seconds: float = 0.0) -> T:
         try:
             return await self._connection.run(statement, extra_seconds)
         except psycopg.Error as error:

@@ -25,7 +25,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
 from itertools import chain, zip_longest
-from typing import Any, TypeVar
+from typing import Any
 
 from tocsin.addresses import Address, plain
 from tocsin.security.egress import Egress
@@ -37,9 +37,8 @@ from tocsin_tasks.http.tls_layer import start_tls
 RESOLVER_THREADS = 64
 ADDRESSES = 8
 Resolver = Callable[[str, int], list[str]]
-T = TypeVar("T", bound=asyncio.BaseProtocol)
 DELAY_SECONDS = 0.25
-Connect = Callable[[Address], Coroutine[Any, Any, tuple[asyncio.Transport, T]]]
+type Connect[T] = Callable[[Address], Coroutine[Any, Any, tuple[asyncio.Transport, T]]]
 
 
 class TargetRefusedError(Exception):
@@ -73,7 +72,9 @@ class GuardedNetwork:
         """Connect to a checked address. Raises TargetRefusedError, OSError."""
         return await self._connect_to(protocol, origin, await self._checked(origin.host, origin.port))
 
-    async def _connect_to(self, protocol: Callable[[], T], origin: Origin, addresses: Sequence[Address]) -> T:
+    async def _connect_to[T: asyncio.BaseProtocol](
+        self, protocol: Callable[[], T], origin: Origin, addresses: Sequence[Address]
+    ) -> T:
         loop = asyncio.get_running_loop()
 
         async def connect(address: Address) -> tuple[asyncio.Transport, T]:
@@ -135,7 +136,7 @@ def alternate(addresses: Sequence[Address]) -> list[Address]:
     ]
 
 
-async def connect_first(connect: Connect[T], addresses: Sequence[Address]) -> T:
+async def connect_first[T: asyncio.BaseProtocol](connect: Connect[T], addresses: Sequence[Address]) -> T:
     """Return the first connection. Raises the ssl.SSLError of the first server that answers, or the last OSError."""
     tasks: list[asyncio.Task[tuple[asyncio.Transport, T]]] = []
     pending: set[asyncio.Task[tuple[asyncio.Transport, T]]] = set()
@@ -168,7 +169,7 @@ async def connect_first(connect: Connect[T], addresses: Sequence[Address]) -> T:
                 task.add_done_callback(_close)
 
 
-def _close(task: asyncio.Task[tuple[asyncio.Transport, T]]) -> None:
+def _close[T: asyncio.BaseProtocol](task: asyncio.Task[tuple[asyncio.Transport, T]]) -> None:
     """Close a connection that was opened too late."""
     if not task.cancelled() and task.exception() is None:
         task.result()[0].abort()

@@ -37,13 +37,13 @@ def client_context(certificate: str | None, key: str | None, ca: str | None) -> 
     """Return the context for these PEM texts. Raises BadCertificateError, whose message contains none of them."""
     try:
         context = new_context(ca)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise BadCertificateError("the secret of tls.ca does not contain PEM certificates") from None
     if certificate and key:
         with _file(f"{certificate}\n{key}\n") as path:
             try:
                 context.load_cert_chain(path, password=_no_password)
-            except (ssl.SSLError, ValueError):
+            except ssl.SSLError, ValueError:
                 message = (
                     "the secrets of tls.certificate and tls.key do not contain a PEM certificate and its key"
                 )

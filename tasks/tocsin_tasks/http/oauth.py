@@ -100,7 +100,7 @@ class Tokens:
                 response.get("access_token"),
                 float(response.get("expires_in") or UNKNOWN_SECONDS),
             )
-        except (ValueError, AttributeError, TypeError):
+        except ValueError, AttributeError, TypeError:
             response = {}
             token = None
             lifetime = 0.0

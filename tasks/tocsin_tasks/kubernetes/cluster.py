@@ -91,7 +91,7 @@ class Cluster:
             return response
         try:
             message = response.json()["message"]
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             message = f"HTTP {response.status_code}"
         is_restarting = response.status_code in (401, 403) and clock.monotonic() < self._restarting_until
         raise ClusterError(message, 503 if is_restarting else response.status_code)

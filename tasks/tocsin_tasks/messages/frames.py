@@ -42,7 +42,7 @@ def reader(connection: Any) -> Callable[[], None] | None:
     def read() -> None:
         try:
             data = sock.recv(READ_BYTES, socket.MSG_DONTWAIT)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         if not data:
             transport.connected = False

@@ -81,7 +81,7 @@ def read(message: Any, kind: str = "") -> list[Delivery]:
                 more, targets = keywords.get("more", []), keywords.get("targets", [])
             case _:
                 return []
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     if not (isinstance(more, list) and isinstance(targets, list)):
         return []

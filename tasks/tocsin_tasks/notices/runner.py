@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from msgspec.structs import replace
@@ -36,7 +36,6 @@ from tocsin_tasks.execution.outcome import (
 from tocsin_tasks.execution.runner import Runner
 from tocsin_tasks.notices import mail
 
-T = TypeVar("T")
 Body = Mapping[str, Any]
 _SLACK = "https://hooks.slack.com/"
 
@@ -140,7 +139,7 @@ def _present(settings: Settings, claimed: Claimed) -> list[Notice] | None:
     return notices if is_notification else None
 
 
-def _at_home(settings: Settings, claimed: Claimed, work: Callable[..., T], *arguments: object) -> T:
+def _at_home[T](settings: Settings, claimed: Claimed, work: Callable[..., T], *arguments: object) -> T:
     """Call a function of `records` for this run, in the home partition of the team. Blocks."""
     from tocsin.store.shards import transactions
 

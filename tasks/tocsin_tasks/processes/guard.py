@@ -58,7 +58,7 @@ def _processes() -> dict[int, tuple[int, ...]]:
 def _signal_group(group: int, number: int) -> bool:
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -92,7 +92,6 @@ OUTAGE_SECONDS = 0.5  # pause before a step asks an unavailable shard again
 SEAL_DETAILS_SECONDS = 5.0  # longest wait for the codec, during which the attempt's timeouts are not watched
 CLEANUP_SECONDS = 10.0  # less than the executor's CLOSE_SECONDS, in which a drain stores the last results
 RESUME_DELAY = timedelta(seconds=2)  # in which a stopped worker exits, with the thread of a sync function
-T = TypeVar("T")
 
 
 class _RaisedError(Exception):
@@ -277,7 +276,7 @@ class ActivityRunner(Runner):
     async def _write_items(self, chunk: Chunk) -> None:
         await self._journal_of(chunk.key).emit(chunk)
 
-    async def _with_codec(self, function: Callable[..., T], *args: Any) -> T:
+    async def _with_codec[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call a function that uses the codec, in a thread if there is one: it may wait for a key service."""
         return await asyncio.to_thread(function, *args) if self.values.has_codec else function(*args)
 

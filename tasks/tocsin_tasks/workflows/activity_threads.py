@@ -15,11 +15,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from tocsin.workflows.team_code.loading import uses_django
 
-T = TypeVar("T")
 MAX_STUCK = 1000  # threads that may still run after their attempts have ended
 
 
@@ -43,7 +42,7 @@ class ActivityThreads(ThreadPoolExecutor):
         """Whether another call would have to wait for a thread."""
         return self._busy >= self._size
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Call a function in a thread, and close the connections that it has opened."""
         future: Future[T] = Future()
         with self._lock:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection
 
@@ -28,7 +28,6 @@ from tocsin.workflows.requests.start_request import StartBody
 from tocsin_tasks.execution.outcome import Outcome, Resume, WorkflowDecided, held
 from tocsin_tasks.workflows.reading import Reader
 
-T = TypeVar("T")
 # A link also wakes this often, because a node of an earlier release wakes none, and a restore may lose the request.
 CHECK_INTERVAL = timedelta(minutes=5)
 _RELEASE_DELAY = timedelta(seconds=0.2)  # in which another link has usually freed the ID
@@ -96,7 +95,7 @@ def _progress(shards: ShardMap, link: Link, request: Request) -> Progress | None
     return _at(shards, partition, lambda conn: links.follow(conn, link, request))
 
 
-def _at(shards: ShardMap, partition: int, work: Callable[[Connection], T]) -> T:
+def _at[T](shards: ShardMap, partition: int, work: Callable[[Connection], T]) -> T:
     return transactions.at(shards, partition, lambda conn, _: work(conn))
 
 

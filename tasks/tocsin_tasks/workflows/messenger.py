@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection
 
@@ -18,7 +18,6 @@ from tocsin.workflows.activity_context import current
 from tocsin.workflows.codec import Values, each
 from tocsin.workflows.errors import PermanentError
 
-T = TypeVar("T")
 _SENT = idempotency.StoredResponse(status=202, headers={}, body=b"")
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0  # seconds between two reads of a link
 
@@ -77,7 +76,7 @@ class TeamMessenger:
 
         self._at(workflow_id, work)
 
-    def _at(
+    def _at[T](
         self, workflow_id: str, work: Callable[[Connection, RunKey], T], *, follows_links: bool = True
     ) -> T:
         def resolve_and_work(conn: Connection, _: object) -> T:

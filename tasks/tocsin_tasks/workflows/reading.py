@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TypeVar
 
 from tocsin import clock
 from tocsin.ids import RunKey
@@ -30,7 +29,6 @@ from tocsin_tasks.workflows.value_budget import ValueBudget
 from tocsin_tasks.workflows.waiting import wait_for_any
 from tocsin_tasks.workflows.workflow_code import WorkflowCode
 
-T = TypeVar("T")
 UNREADABLE_WAIT = timedelta(seconds=10)
 # Time that a workflow task still has after each part of work that grows with the history.
 PROGRESS_SECONDS = 120.0
@@ -89,7 +87,7 @@ class Reader:
             lambda: self.journal.with_whole_task(claimed), lambda whole: json_size(whole.task)
         )
 
-    async def _load(self, read: Callable[[], Awaitable[T]], size_of: Callable[[T], int]) -> T:
+    async def _load[T](self, read: Callable[[], Awaitable[T]], size_of: Callable[[T], int]) -> T:
         """Read large values when the budget has room. The wait takes neither a slot nor the task's time."""
 
         async def read_in_turn() -> T:

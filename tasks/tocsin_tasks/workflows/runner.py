@@ -128,7 +128,7 @@ class WorkflowRunner(Runner):
         except OtherReleaseError as error:
             await reader.journal.assign(claimed.lease, error.release)
             return Resume(delay=timedelta(0), begun=False, error=str(error))
-        except (OutsideError, DeterminismError):
+        except OutsideError, DeterminismError:
             if placement.is_open:
                 await reader.journal.assign(claimed.lease, placement.fallback())
             raise

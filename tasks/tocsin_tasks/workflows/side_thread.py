@@ -21,14 +21,13 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from tocsin.clock import monotonic
 from tocsin.telemetry.liveness import WatchedThread
 from tocsin.workflows.errors import is_own_file
 from tocsin.workflows.event_loop.loop import Interrupted
 
-T = TypeVar("T")
 _FRAMES = 15
 
 
@@ -97,7 +96,7 @@ class SideThread:
         self._loop.run_forever()
         self._loop.close()
 
-    async def run(self, function: Callable[..., T], *args: Any, watched: WatchedWork | None = None) -> T:
+    async def run[T](self, function: Callable[..., T], *args: Any, watched: WatchedWork | None = None) -> T:
         """Call a function in the thread. Raises the function's exceptions, and BlockedError."""
         future: asyncio.Future[T] = self._future()
 
@@ -121,7 +120,7 @@ class SideThread:
 
         self._calls.call(work)
 
-    def _timed(self, watched: WatchedWork | None, function: Callable[..., T], *args: Any) -> T:
+    def _timed[T](self, watched: WatchedWork | None, function: Callable[..., T], *args: Any) -> T:
         survived = watched.survived_interruptions if watched else 0
         with self._lock:
             self._call = monotonic(), watched
@@ -160,7 +159,7 @@ class SideThread:
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(Interrupted))
             return self._stacks[-1]
 
-    def start(self, make: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
+    def start[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
         """Run a coroutine in the thread. Cancelling the returned future cancels the coroutine."""
         future: asyncio.Future[T] = self._future()
         tasks: list[asyncio.Task[T]] = []

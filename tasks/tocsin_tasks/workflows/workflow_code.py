@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from tocsin import clock
 from tocsin.workflows.codec import Values
@@ -19,7 +19,6 @@ from tocsin.workflows.history.events import Event
 from tocsin_tasks.workflows.side_thread import SideThread
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 BLOCKED_CPU_SECONDS = 5.0
 BLOCKED_SECONDS = 30.0
 CODEC_THREADS = 8
@@ -43,7 +42,7 @@ class WorkflowCode:
                     "workflow_blocked: the code of a workflow does not return and is interrupted\n%s", stack
                 )
 
-    async def call(self, workflow: Execution, function: Callable[..., T], *args: Any) -> T:
+    async def call[T](self, workflow: Execution, function: Callable[..., T], *args: Any) -> T:
         """Call a function that runs the workflow's code. Raises its exceptions, and BlockedError."""
         return await self._thread.run(function, *args, watched=workflow)
 
@@ -60,7 +59,7 @@ class WorkflowCode:
         while await self.call(workflow, _replay_slice, steps):
             await progressed()
 
-    async def with_codec(self, function: Callable[..., T], *args: Any) -> T:
+    async def with_codec[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call a function that encodes or decodes values."""
         if not self.values.has_codec:
             return function(*args)

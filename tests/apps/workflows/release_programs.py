@@ -84,7 +84,7 @@ async def _compensated(kind: str, entry: Entry) -> None:
         else:
             async with asyncio.timeout(0.3):
                 await (commit if kind == "given_up" else slow_child.child)(entry, 0.8 + seconds)
-    except (TimeoutError, ActivityError):
+    except TimeoutError, ActivityError:
         await compensate(entry)
 
 

@@ -223,7 +223,7 @@ def entries_of(path: Path) -> dict[str, Any]:
         for value in variables.values():
             if type(value) is dict and value and all("schedule" in each for each in value.values()):
                 entries |= value
-    except (ImproperlyConfigured, ModuleNotFoundError):  # the latter before Celery 5.7
+    except ImproperlyConfigured, ModuleNotFoundError:  # the latter before Celery 5.7
         assert "solar(" in path.read_text()
     return entries
 

@@ -173,7 +173,7 @@ VALUES = st.recursive(
 def is_part_of(sent, received) -> bool:
     if isinstance(sent, dict):
         return all(key in received and is_part_of(part, received[key]) for key, part in sent.items())
-    return all(map(is_part_of, sent, received)) if isinstance(sent, list) else sent == received
+    return all(map(is_part_of, sent, received, strict=False)) if isinstance(sent, list) else sent == received
 
 
 @given(ANNOTATIONS, ANNOTATIONS, st.lists(VALUES, min_size=8, max_size=8))

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 import psycopg
@@ -20,13 +20,12 @@ from tocsin.store.attempts import leases
 from tocsin.store.attempts.records import Lease
 from tocsin.store.shards import async_connections
 
-T = TypeVar("T")
 _IS_BLOCKING = (
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))"
 )
 
 
-def as_worker(url: str, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
+def as_worker[T](url: str, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
     """Call the function with a worker's connection."""
 
     async def main() -> T:
@@ -36,7 +35,7 @@ def as_worker(url: str, function: Callable[..., Awaitable[T]], *args: Any, **kwa
     return asyncio.run(main())
 
 
-def as_api(url: str, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+def as_api[T](url: str, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
     """Call the function in a transaction like those of the API."""
     engine = create_engine(libpq(url).replace("postgresql:", "postgresql+psycopg:", 1), poolclass=NullPool)
     with engine.begin() as conn:
@@ -52,7 +51,7 @@ def claim_workflow(url: str, table: Table) -> Lease:
 
 
 @contextmanager
-def blocking(
+def blocking[T](
     conn: psycopg.Connection[Any], change: str | Callable[[], Any], work: Callable[[], T]
 ) -> Iterator[Future[T]]:
     """Make the change and start `work`, which must wait for its locks; commit at the end of the block."""
@@ -67,7 +66,9 @@ def blocking(
         yield future
 
 
-def after_commit(conn: psycopg.Connection[Any], change: str | Callable[[], Any], work: Callable[[], T]) -> T:
+def after_commit[T](
+    conn: psycopg.Connection[Any], change: str | Callable[[], Any], work: Callable[[], T]
+) -> T:
     """Return the result of `work`, which starts before the change is committed and must wait for it."""
     with blocking(conn, change, work) as future:
         pass

@@ -41,7 +41,7 @@ class Server:
                 writer.write(b"HTTP/1.1 200 OK\r\n" + self.headers + b"Content-Length: 2\r\n\r\nok")
                 if self.close:
                     break
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         writer.close()
         await writer.wait_closed()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 from uuid import uuid4
 
 from pydantic import Field
@@ -43,8 +43,6 @@ from tocsin_api.http.responses import ApiError, ApiResponse, as_json, encode, se
 from tocsin_api.routes.job_checks import check_task
 from tocsin_api.routes.quotas import check_payload
 from tocsin_api.routes.runs import run_response, run_view, wait_after_change, with_end
-
-T = TypeVar("T")
 
 
 class HistoryQuery(Query):
@@ -394,7 +392,7 @@ def _accepted_run(run: reading.Run, warnings: Sequence[Problem] = ()) -> ApiResp
     )
 
 
-def at_run(
+def at_run[T](
     call: Call,
     work: Callable[[Connection, RunKey], T],
     transaction: Callable[[int, Callable[[Connection], T]], T],

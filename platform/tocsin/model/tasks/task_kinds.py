@@ -212,7 +212,7 @@ def _text_at(value: Any, path: str) -> str:
     try:
         for key in path.split("."):
             value = value[int(key) if isinstance(value, list) else key]
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return ""
     return value if isinstance(value, str) else ""
 

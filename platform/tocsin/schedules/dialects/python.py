@@ -74,7 +74,7 @@ def interval(text: str) -> Meaning | None:
 def _every(amounts: dict[str, float], text: str | None) -> Meaning | None:
     try:
         return spelling.every(text or duration_text(timedelta(**amounts)))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return None
 
 
@@ -94,7 +94,7 @@ def _call(text: str, names: tuple[str, ...]) -> dict[str, ast.expr] | None:
 def _expression(text: str) -> ast.expr | None:
     try:
         return ast.parse(text, mode="eval").body if len(text) <= _MAX_LENGTH else None
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return None
 
 
@@ -102,7 +102,7 @@ def _field(node: ast.expr) -> str | None:
     """Return a field from a number, a text or a list of numbers."""
     try:
         value = ast.literal_eval(node)
-    except (ValueError, TypeError, SyntaxError, RecursionError):
+    except ValueError, TypeError, SyntaxError, RecursionError:
         return None
     if isinstance(value, list | tuple | set | frozenset):
         return ",".join(map(str, sorted(value))) if value and all(type(v) is int for v in value) else None

@@ -40,7 +40,7 @@ def decode(cursor: str, filters: Mapping[str, object]) -> str:
             raise ValueError
         raw = base64.urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4))
         key = raw[_SUM:].decode()
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         raise BadCursorError("this is not a valid cursor") from None
     in_use = _set(filters)
     if raw[:_SUM] not in {

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, func, select, text
 
 from tocsin.store.shards.day_ranges import MAX_DAYS, Days
 from tocsin.store.shards.transactions import driver
-
-T = TypeVar("T")
 
 
 def day_groups(conn: Connection, table: Any, *criteria: Any) -> list[Days]:
@@ -22,7 +20,9 @@ def day_groups(conn: Connection, table: Any, *criteria: Any) -> list[Days]:
     return [Days.of(days[first : first + MAX_DAYS]) for first in range(0, len(days), MAX_DAYS)]
 
 
-def read_each(conn: Connection, groups: Sequence[Days], read: Callable[[Days], Iterable[T]]) -> Iterator[T]:
+def read_each[T](
+    conn: Connection, groups: Sequence[Days], read: Callable[[Days], Iterable[T]]
+) -> Iterator[T]:
     """Yield the rows that `read` returns for each group, as `day_ranges.scan` does for its days."""
     for days in groups:
         # Only a rollback releases locks within a transaction.

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from psycopg import AsyncConnection
@@ -41,7 +41,6 @@ from tocsin.store.shards.day_ranges import Days, groups, read_in_groups, scan
 from tocsin.store.shards.transactions import database_now, driver
 from tocsin.workflows.values.json_text import LARGE_BYTES
 
-T = TypeVar("T")
 _LONG = ("output", "output_type", "changed_task", "task_patches", "begun_task", "traceback", "wait_state")
 _HORIZON = text("SELECT nullif(live_horizon(), '-infinity')")
 _NULLS = dict.fromkeys(runs.c.keys())
@@ -277,7 +276,7 @@ def history(conn: Connection, job_id: UUID, run_filter: RunFilter, limit: int) -
     return assembled(conn, list(islice(scan_matching(conn, run_filter, of_job, read), limit)))
 
 
-def scan_matching(
+def scan_matching[T](
     conn: Connection,
     run_filter: RunFilter,
     of_jobs: Callable[[Any], list[Any]],

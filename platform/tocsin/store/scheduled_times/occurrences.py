@@ -277,7 +277,7 @@ def _run_facts(
     key = key_of(job.job_id, old.scheduled_at if old else at)
     try:
         first = reading.get(conn, key, namespace, retention)
-    except (GoneError, NotFoundError):
+    except GoneError, NotFoundError:
         return None
     repairs = related_runs.repairs_of(driver(conn), job.job_id, key.scheduled_at, first.row)
     chain = [

@@ -60,7 +60,7 @@ def json_text(value: Any) -> str:
     """Return the value as JSON, with times and UUIDs as texts. PostgreSQL refuses it if it has NUL or surrogates."""
     try:
         return msgspec.json.encode(value).decode()
-    except (TypeError, UnicodeEncodeError):  # a subclass of str, such as Django's safe strings, or surrogates
+    except TypeError, UnicodeEncodeError:  # a subclass of str, such as Django's safe strings, or surrogates
         return json.dumps(value, default=msgspec.to_builtins)
 
 

@@ -19,7 +19,7 @@ from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime, timedelta
 from functools import lru_cache, reduce
 from operator import or_
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from psycopg import Connection
 from psycopg.pq import TransactionStatus
@@ -28,8 +28,6 @@ from tocsin import clock
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import RunKey
 
-T = TypeVar("T")
-Row = TypeVar("Row")
 MAX_DAYS = 16  # in one statement; a day of `runs` takes about a dozen locks
 # A workflow's activities and children have the microseconds after its own time, which may be in the next day.
 CHILDREN_SPAN = timedelta(hours=1)
@@ -120,7 +118,9 @@ def _bound(days: Days, statement: str) -> str:
     return _MARKER.sub(f"({' OR '.join([*parts, _NEVER]) if parts else 'false'})", statement)
 
 
-def groups(items: Sequence[T], key_of: Callable[[T], RunKey], max_days: int = MAX_DAYS) -> list[Sequence[T]]:
+def groups[T](
+    items: Sequence[T], key_of: Callable[[T], RunKey], max_days: int = MAX_DAYS
+) -> list[Sequence[T]]:
     """Split items into groups whose runs are on at most `max_days` days, the newest days first."""
     days = [key_of(item).scheduled_us // _DAY_US for item in items]
     distinct = sorted(set(days), reverse=True)
@@ -133,7 +133,7 @@ def groups(items: Sequence[T], key_of: Callable[[T], RunKey], max_days: int = MA
     return list(grouped)
 
 
-def read_in_groups(
+def read_in_groups[T, Row](
     conn: Connection[Any],
     items: Sequence[T],
     key_of: Callable[[T], RunKey],
@@ -148,7 +148,7 @@ def read_in_groups(
     return rows
 
 
-def scan(
+def scan[Row](
     conn: Connection[Any],
     read: Callable[[Days], Iterable[Row]],
     *,

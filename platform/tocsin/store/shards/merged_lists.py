@@ -13,7 +13,7 @@ import heapq
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, text
 
@@ -22,9 +22,8 @@ from tocsin.errors import ShardUnavailableError
 from tocsin.store.shards import transactions
 from tocsin.store.shards.partition_locations import PartitionMovedError
 
-T = TypeVar("T")
 # With the partitions to read; None: all of the shard.
-Read = Callable[[Connection, list[int] | None], list[T]]
+type Read[T] = Callable[[Connection, list[int] | None], list[T]]
 _TRIES = 3
 _STAMP = text("SELECT coalesce(sum(generation + 1), 0)::int8 FROM shard_moves")
 
@@ -44,7 +43,7 @@ class _Changed(Exception):
         self.shard = shard
 
 
-def newest_first(
+def newest_first[T](
     shards: ShardMap, read: Read[T], key: Callable[[T], Any], limit: int
 ) -> tuple[list[T], list[MissingShard]]:
     """Return at most `limit` rows, greatest keys first, and the shards that could not be read."""
@@ -70,7 +69,7 @@ def newest_first(
     raise PartitionMovedError("partitions are being moved to other shards")
 
 
-def _collect(
+def _collect[T](
     shards: ShardMap, shard: Shard, read: Read[T], pages: list[list[T]], missing: list[MissingShard]
 ) -> None:
     report = shards.report_of(shard)

@@ -9,19 +9,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Mapping
 from time import monotonic
-from typing import Generic, TypeVar
 
 from psycopg.pq import TransactionStatus
 
 from tocsin.store.shards import async_connections, capacity, connections
 
-C = TypeVar("C", connections.Connection, async_connections.Connection)
 POLL_SECONDS = 0.005  # between two tries to take a connection from a full pool
 _IDLE_SECONDS = 60.0  # after which a connection beyond the pool's size is closed
 _REFUSAL_PAUSE = 0.5  # seconds
 
 
-class Pool(Generic[C]):
+class Pool[C: (connections.Connection, async_connections.Connection)]:
     """Idle connections, and the count of all. Thread-safe, and never blocks."""
 
     def __init__(self, url: str, role: str) -> None:

@@ -18,7 +18,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from time import monotonic
-from typing import Generic, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
 import psycopg
@@ -32,8 +31,6 @@ from tocsin.store.shards.pool import POLL_SECONDS, Pool
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
-R = TypeVar("R")
 STATEMENT_SECONDS = 10.0
 BACKOFF_SECONDS = (0.1, 0.2, 0.5, 1.0, 2.0)
 
@@ -45,7 +42,7 @@ class _SharedPool(Pool[Connection]):
         super().__init__(url, role)
         self.users: WeakSet[ShardConnection] = WeakSet()
 
-    def release_after(self, conn: Connection, work: asyncio.Future[T]) -> None:
+    def release_after[T](self, conn: Connection, work: asyncio.Future[T]) -> None:
         """Take back the connection of a statement that has ended, or was abandoned."""
         error = None if work.cancelled() else work.exception()
         has_failed = conn.closed or (error is not None and classify(error) in NEEDS_NEW_CONNECTION)
@@ -74,7 +71,7 @@ class ShardConnection:
         self._failures = 0
         self._lock = asyncio.Lock()
 
-    async def run(self, statement: Callable[[Connection], Awaitable[T]], extra_seconds: float = 0.0) -> T:
+    async def run[T](self, statement: Callable[[Connection], Awaitable[T]], extra_seconds: float = 0.0) -> T:
         """Run a statement; a large one gets more time. Raises ShardUnavailableError if it should be repeated."""
         async with self._lock:
             try:
@@ -87,7 +84,7 @@ class ShardConnection:
             self._failures = 0
             return result
 
-    async def _run(self, statement: Callable[[Connection], Awaitable[T]], seconds: float) -> T:
+    async def _run[T](self, statement: Callable[[Connection], Awaitable[T]], seconds: float) -> T:
         if (pool := self._pool) is None:
             key = threading.get_ident(), self._url, self._role
             pool = self._pool = _pools.setdefault(key, _SharedPool(self._url, self._role))
@@ -102,7 +99,7 @@ class ShardConnection:
             raise ShardUnavailableError(f"no response within {seconds:.0f} s")
         return work.result()
 
-    async def _execute(self, conn: Connection, statement: Callable[[Connection], Awaitable[T]]) -> T:
+    async def _execute[T](self, conn: Connection, statement: Callable[[Connection], Awaitable[T]]) -> T:
         if conn.session.tuning != self._tuning:
             try:
                 await conn.tune(self._tuning)
@@ -162,7 +159,7 @@ class ShardConnection:
             logger.warning("shard_unreachable shard=%s error=%s", self.name, str(error).strip()[:300])
 
 
-class Batches(Generic[T, R]):
+class Batches[T, R]:
     """Batches of the calls that arrive while a statement is running.
 
     `work` receives the items of a batch and returns one result for each. If the database rejects the data of a batch,

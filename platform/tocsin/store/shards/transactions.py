@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime
 from functools import cache
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import psycopg
 from sqlalchemy import Connection, text
@@ -30,7 +30,6 @@ from tocsin.store.shards.breaker import UnreachableError, breaker_of
 from tocsin.store.shards.faults import ABSENT, Fault, cause_of, classify
 from tocsin.store.shards.partition_locations import PartitionMovedError
 
-T = TypeVar("T")
 STATEMENT_TIMEOUT_MS = 10_000
 LOCK_TIMEOUT_MS = 5_000
 TRIES = 5
@@ -73,7 +72,7 @@ def without_blocking() -> Iterator[None]:
         _blocking_refused.reset(token)
 
 
-def at(shards: ShardMap, partition: int, work: Callable[[Connection, Shard], T]) -> T:
+def at[T](shards: ShardMap, partition: int, work: Callable[[Connection, Shard], T]) -> T:
     """Run `work` in a transaction of the shard that has the partition, wherever it has moved."""
     for _ in range(HOPS):
         shard = shards.shard_of(partition)
@@ -121,7 +120,7 @@ def driver(conn: Connection) -> psycopg.Connection[Any]:
     return cast("psycopg.Connection[Any]", conn.connection.driver_connection)
 
 
-def run(shard: Shard, work: Callable[[Connection], T], partition: int | None = None) -> T:
+def run[T](shard: Shard, work: Callable[[Connection], T], partition: int | None = None) -> T:
     """Run `work` in a transaction of this shard; at most TRIES times.
 
     Raises PartitionMovedError when the shard does not have the `partition`.
@@ -151,7 +150,7 @@ class _RefusedError(ShardUnavailableError):
     """Server without a free connection."""
 
 
-def _when_connected(shard: Shard, work: Callable[[Connection], T], partition: int | None) -> T:
+def _when_connected[T](shard: Shard, work: Callable[[Connection], T], partition: int | None) -> T:
     pauses = capacity.pauses(capacity.REFUSAL_SECONDS)
     while True:
         try:
@@ -182,7 +181,7 @@ def _turns(url: str) -> threading.Semaphore:
     return threading.Semaphore(capacity.TRANSACTIONS)
 
 
-def _once(shard: Shard, work: Callable[[Connection], T], partition: int | None) -> T:
+def _once[T](shard: Shard, work: Callable[[Connection], T], partition: int | None) -> T:
     with breaker_of(shard.url).passing(shard.name):
         try:
             with engine_for(shard.url).begin() as conn:

@@ -20,7 +20,7 @@ from contextlib import suppress
 from enum import Enum
 from math import inf
 from time import monotonic, sleep  # not `tocsin.clock`: a simulated time must not end connections
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import psycopg
 from psycopg.abc import PQGen
@@ -29,7 +29,6 @@ from psycopg.conninfo import make_conninfo
 from tocsin.telemetry import liveness
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 CHECK_SECONDS = 1.0
 SUSPECT_SECONDS = 8.0
 SIBLING_SECONDS = 2.0  # instead, for a connection that was open when another one to its server fell silent
@@ -75,7 +74,7 @@ class Watch:
         """Note that the connection waits for its server."""
         _watchdog.waits[self] = monotonic()
 
-    def follow(self, operation: PQGen[T]) -> PQGen[T]:
+    def follow[T](self, operation: PQGen[T]) -> PQGen[T]:
         """Run an operation of psycopg, and begin a new wait whenever its socket is ready."""
         try:
             event = next(operation)
@@ -145,7 +144,7 @@ class WatchedConnection(psycopg.Connection[Any]):
 
     watch: Watch | None = None
 
-    def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
+    def wait[T](self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
         if (watch := self.watch) is None:
             return super().wait(gen, *args, **kwargs)
         watch.thread = threading.current_thread()
@@ -165,7 +164,7 @@ class WatchedAsyncConnection(psycopg.AsyncConnection[Any]):
 
     watch: Watch | None = None
 
-    async def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
+    async def wait[T](self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
         if (watch := self.watch) is None:
             return await super().wait(gen, *args, **kwargs)
         watch.begin()

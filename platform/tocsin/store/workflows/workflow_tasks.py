@@ -243,7 +243,7 @@ def outcome_of(
     try:
         value = decode_json(text.removeprefix("\ufeff"))
         is_json = True
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = text
         is_json = False
     if status == "succeeded":

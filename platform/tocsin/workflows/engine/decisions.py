@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum
 from functools import lru_cache, partial
-from typing import Any, NamedTuple, NoReturn, Self, TypeVar, Unpack, cast
+from typing import Any, NamedTuple, NoReturn, Self, Unpack, cast
 
 from tocsin.clock import from_micros, to_micros
 from tocsin.ids import own_run, own_run_id, parse_run_id
@@ -76,7 +76,6 @@ from tocsin.workflows.values.plain_json import observer
 
 log = logging.getLogger(__name__)
 LOGGER_NAME = "tocsin.workflow"  # of `workflow.logger`
-T = TypeVar("T")
 _NEVER = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # later timers, such as `sleep(inf)`, are not stored
 
 
@@ -191,7 +190,7 @@ class Decisions(ABC):
         if self._compares_values:
             self._classes.note(contents)
 
-    def _note_input(self, value: T) -> T:
+    def _note_input[T](self, value: T) -> T:
         """Return a decoded input, and keep the values of its fields for comparisons."""
         if self._compares_values:
             self._classes.note_input(value)
@@ -215,7 +214,7 @@ class Decisions(ABC):
         """Start a task of the workflow."""
         return self._context.run(self.loop.create_task, work)
 
-    def call(self, function: Callable[..., T], *args: Any) -> T:
+    def call[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call a function with the context variables of the workflow's code."""
         return self._context.run(function, *args)
 
@@ -286,7 +285,7 @@ class Decisions(ABC):
         finally:
             self._read_only = before
 
-    def checked(self, encode: Callable[..., T], *args: Any) -> T:
+    def checked[T](self, encode: Callable[..., T], *args: Any) -> T:
         """Encode or check a value of the code, and record a refusal. Raises NotJsonError, PermanentError.
 
         A replay raises the recorded refusals and no others, so a later release can refuse more, or in other words.
@@ -312,7 +311,7 @@ class Decisions(ABC):
         self.loop.causes.note(error, -self._seq)
         raise error
 
-    def within_limit(self, value: T, subject: str, payload: Payload | None = None) -> T:
+    def within_limit[T](self, value: T, subject: str, payload: Payload | None = None) -> T:
         """Return the JSON value for an event. Raises PermanentError if it is too large."""
         limit = MAX_VALUE_BYTES if self.rules.records_refusals else UNRECORDED_VALUE_LIMIT
         return (
@@ -540,7 +539,7 @@ class Decisions(ABC):
         self.readings.note_request(readings, aliases, contested)
         return aliases, contested
 
-    def seen_by_services(self, value: T) -> T:
+    def seen_by_services[T](self, value: T) -> T:
         """Return JSON that leaves the chapter, with the readings that a repair has kept."""
         self.readings.replace_claimed(self.own_run_id)
         return cast(T, with_aliases(value, self.readings.aliases)) if self.readings.aliases else value
@@ -817,7 +816,7 @@ def _is_repeatable(options: ActivityOptions) -> bool:
     return not is_unrepeatable(options.retry_policy.model_dump(mode="json", by_alias=True))
 
 
-def _within_limit(value: T, subject: str, limit: int, payload: Payload | None) -> T:
+def _within_limit[T](value: T, subject: str, limit: int, payload: Payload | None) -> T:
     if not data.is_accepted.get() and (size := json_size(value, payload)) > limit:
         raise PermanentError(
             f"{subject}: {size} bytes of JSON, more than the limit of {limit}. "

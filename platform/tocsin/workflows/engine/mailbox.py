@@ -427,7 +427,7 @@ def _failing(workflow: Decisions, signal: EventData) -> Iterator[None]:
     """Fail the workflow if the function of a signal raises."""
     try:
         yield
-    except (ContinueAsNew, asyncio.CancelledError, Closed, GeneratorExit):
+    except ContinueAsNew, asyncio.CancelledError, Closed, GeneratorExit:
         raise
     except BaseException as error:
         workflow.fail(error, f"signal {signal['name']}: ")

@@ -34,7 +34,7 @@ def changes_undone(function: Callable[..., Any]) -> Iterator[None]:
     finally:
         for value, parts in saved:
             now = _parts(value)
-            if len(now) != len(parts) or not all(map(is_, now, parts)):
+            if len(now) != len(parts) or not all(map(is_, now, parts, strict=False)):
                 _restore(value, parts)
 
 
@@ -90,7 +90,7 @@ def _restore(value: Any, parts: list[Any]) -> None:
 def _get(value: Any, name: str) -> Any:
     try:
         return object.__getattribute__(value, name)
-    except (AttributeError, ValueError):  # an empty slot or cell
+    except AttributeError, ValueError:  # an empty slot or cell
         return _UNSET
 
 

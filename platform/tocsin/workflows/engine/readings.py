@@ -69,7 +69,7 @@ def micros_of(reading: str) -> int | None:
             return round(float(reading) * 1_000_000) if "." in reading else None
         time = datetime.fromisoformat(reading)
         return to_micros(time if time.tzinfo else time.replace(tzinfo=UTC))
-    except (ValueError, OverflowError):  # digits that are not a date
+    except ValueError, OverflowError:  # digits that are not a date
         return None
 
 

@@ -305,7 +305,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._refuse_when_closed()
         return _Future(self.next_number(), self)
 
-    def create_task(  # type: ignore[override]
+    def create_task(
         self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, **options: Any
     ) -> asyncio.Task[Any]:
         if self.closed:

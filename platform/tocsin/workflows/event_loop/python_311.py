@@ -11,7 +11,7 @@ from asyncio import events
 from functools import partial
 from typing import Any
 
-_wait_for, _gather = asyncio.wait_for, asyncio.gather  # noqa: TID251
+_wait_for, _gather = asyncio.wait_for, asyncio.gather
 
 
 def _applies() -> bool:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -24,7 +24,6 @@ from tocsin.json_body import VALUE_LIMIT
 from tocsin.workflows.history.event_data import EventData, from_json
 from tocsin.workflows.history.payload import Payload
 
-Fields = TypeVar("Fields", bound=Mapping[str, Any])
 WARN_EVENTS = 10_000  # above this, `workflow.info().long` is true and the worker logs a warning
 WARN_BYTES = 20_000_000  # the same for the JSON of a chapter's events
 MAX_EVENTS = 50_000  # a workflow with more events fails, with an error that explains the fix
@@ -135,7 +134,7 @@ class Event:
         return f"{self.kind} {name}".strip()
 
 
-def without(data: Fields, *names: str) -> Fields:
+def without[Fields: Mapping[str, Any]](data: Fields, *names: str) -> Fields:
     """Return a copy without these fields."""
     return cast(Fields, {name: value for name, value in data.items() if name not in names})
 
@@ -161,5 +160,5 @@ def json_size(value: Any, payload: Payload | None = None) -> int:
         )
     try:
         return len(msgspec.json.encode(value))
-    except (TypeError, UnicodeEncodeError):  # a subclass of str, or a surrogate
+    except TypeError, UnicodeEncodeError:  # a subclass of str, or a surrogate
         return len(json.dumps(value))

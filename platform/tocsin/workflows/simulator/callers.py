@@ -14,12 +14,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from tocsin.workflows.host import Host, is_async
 from tocsin.workflows.team_code.loading import uses_django
-
-R = TypeVar("R")
 
 
 @dataclass(slots=True)
@@ -93,7 +91,7 @@ class Callers:
             call.has_released.set()
 
 
-async def in_thread(function: Callable[[], R]) -> R:
+async def in_thread[R](function: Callable[[], R]) -> R:
     """Call a function of the simulation for async code. A cancellation lets an activity in progress continue."""
     await asyncio.sleep(0)  # a task that starts a worker gets its turn
     if uses_django():  # which finds the test's connection only from this thread

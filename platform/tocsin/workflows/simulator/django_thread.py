@@ -6,16 +6,14 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from tocsin.transactions import outer_atomic_blocks
 from tocsin.workflows.hooks import Scope
 from tocsin.workflows.team_code.loading import uses_django
 
-R = TypeVar("R")
 
-
-def call(function: Callable[[], R]) -> R:
+def call[R](function: Callable[[], R]) -> R:
     """Call a function in the thread that executes the caller's queries; without Django, in this thread."""
     if not (uses_django() and has_running_loop()):
         return function()
@@ -38,7 +36,7 @@ def has_running_loop() -> bool:
     return True
 
 
-def _call_and_close(function: Callable[[], R]) -> R:
+def _call_and_close[R](function: Callable[[], R]) -> R:
     from django.db import connections
 
     try:
@@ -49,7 +47,7 @@ def _call_and_close(function: Callable[[], R]) -> R:
                 connection.close()
 
 
-def complete(work: Awaitable[R]) -> R:
+def complete[R](work: Awaitable[R]) -> R:
     """Await the work in another thread, while this one executes its calls of `sync_to_async`."""
     from asgiref.sync import async_to_sync
     from django.db import connections

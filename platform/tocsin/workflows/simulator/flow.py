@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, Generic, ParamSpec, TypeVar, overload
+from typing import Any, overload
 from uuid import UUID
 
 from tocsin.ids import RunKey
@@ -21,9 +21,6 @@ from tocsin.workflows.values import data
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 RUN_ID = str(RunKey(UUID(int=0), 0))
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
 
 
 class UpdateError(AssertionError):
@@ -31,7 +28,7 @@ class UpdateError(AssertionError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Done(Generic[R]):
+class Done[R]:
     """Ended workflow. `error` is None if it succeeded."""
 
     workflow: Workflow[..., R]
@@ -62,7 +59,7 @@ class Done(Generic[R]):
         return self.history[-1].kind is Kind.CANCELLED
 
 
-class Flow(Generic[R]):
+class Flow[R]:
     """Workflow under test, created by `start`. Its time passes only in `advance` and `finish`."""
 
     def __init__(
@@ -132,7 +129,7 @@ class Flow(Generic[R]):
     @overload
     def signal(self, name: str, /, *args: Any, **kwargs: Any) -> None: ...
     @overload
-    def signal(self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    def signal[**P](self, name: Method[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
     def signal(self, name: Any = None, /, *args: Any, **kwargs: Any) -> None:
         """Send a signal. Raises AssertionError if its name occurs nowhere in the workflow's code."""
         self._message(Kind.SIGNAL, messages.pack(name or kwargs.pop("name"), args, kwargs))
@@ -140,7 +137,7 @@ class Flow(Generic[R]):
     @overload
     def update(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    def update(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def update[**P, T](self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     def update(self, name: Any = None, /, *args: Any, **kwargs: Any) -> Any:
         """Send an update and return its result.
 
@@ -164,7 +161,7 @@ class Flow(Generic[R]):
     @overload
     def query(self, name: str, /, *args: Any, **kwargs: Any) -> Any: ...
     @overload
-    def query(self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def query[**P, T](self, name: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     def query(self, name: Any = None, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of a query. Raises LookupError for an unknown name, and the function's errors.
 

@@ -14,7 +14,7 @@ from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 from tocsin.model.policy import Failure, decide_retry
@@ -50,7 +50,6 @@ YEARS = timedelta(days=36_500)
 # Keys: the activity or workflow, its name, or the kind of a task. A sequence is the `activities` of a `Worker`.
 StandIns = Mapping[Any, Callable[..., Any]] | Sequence[object]
 Result = dict[str, Any]  # data of the event that ends an activity
-R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +213,7 @@ def _surrounded(function: Callable[..., Any], scope: hooks.Scope) -> Callable[..
     return hooks.surrounded(function, scope)
 
 
-def _complete(work: Coroutine[Any, Any, R]) -> R:
+def _complete[R](work: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine to its end, in a thread if the test is async, since its loop cannot run another coroutine."""
     if uses_django():
         return django_thread.complete(work)

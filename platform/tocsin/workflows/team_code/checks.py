@@ -165,7 +165,7 @@ def _check_function(
     try:
         lines, first = inspect.getsourcelines(function)
         tree = ast.parse(textwrap.dedent("".join(lines)))
-    except (OSError, TypeError, SyntaxError):  # the function was created at run time
+    except OSError, TypeError, SyntaxError:  # the function was created at run time
         return
     names = _Names(function)
     rules = {node: (call, fix) for node, call, fix in syntax_rules.findings(tree, names.resolve)}

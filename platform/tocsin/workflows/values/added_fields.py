@@ -67,7 +67,7 @@ class RecordClasses:
         if recorded == current:
             return True
         if isinstance(recorded, list) and isinstance(current, list):
-            return len(recorded) == len(current) and all(map(self.are_same, recorded, current))
+            return len(recorded) == len(current) and all(map(self.are_same, recorded, current, strict=False))
         if not (isinstance(recorded, dict) and isinstance(current, dict)):
             return False
         shared_keys = (recorded.keys() & current.keys()) - {MODULE}  # a release may move a class

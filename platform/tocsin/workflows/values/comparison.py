@@ -98,7 +98,7 @@ def _have_same_fields(sent: list[Any], received: list[Any], shape: Shape) -> boo
         map(vars, received)
     ):
         return False
-    newly_set = map(set.difference, map(_set_fields, received), map(_set_fields, sent))
+    newly_set = map(set.difference, map(_set_fields, received), map(_set_fields, sent), strict=False)
     return not shape.defaults or shape.defaults.keys().isdisjoint(chain.from_iterable(newly_set))
 
 

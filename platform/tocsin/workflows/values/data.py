@@ -187,7 +187,7 @@ def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[lis
     types = signature.types
     is_positional = not kwargs and len(args) == signature.plain_count
     names = signature.parameters.parameters
-    if is_positional and all(map(is_of_plain_type, map(types.get, names), args)):
+    if is_positional and all(map(is_of_plain_type, map(types.get, names), args, strict=False)):
         return list(args), {}
     args = fresh(args)
 
@@ -198,7 +198,7 @@ def unpack(function: Callable[..., Any], values: Mapping[str, Any]) -> tuple[lis
             raise invalid(error, f"argument {name}") from None
 
     if is_positional:
-        return list(map(typed, names, args)), {}
+        return list(map(typed, names, args, strict=False)), {}
     bound = signature.parameters.bind(*args, **fresh(kwargs or {}))
     bound.arguments.update({name: typed(name, value) for name, value in bound.arguments.items()})
     return list(bound.args), dict(bound.kwargs)

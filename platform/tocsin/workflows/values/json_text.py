@@ -17,7 +17,7 @@ def exact_text(value: Any, contents: Contents | None = None) -> bytes | None:
     """Return compact JSON; None for a value with NaN, a surrogate or a subclass of `str`."""
     try:
         text = msgspec.json.encode(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     # msgspec writes null for NaN.
     return None if b"null" in text and (contents or Contents(value)).may_lose_parts else text

@@ -97,7 +97,7 @@ def key_text(key: Any) -> str:
     """Return the key of a dict as it appears in JSON."""
     try:
         return str(next(iter(to_jsonable_python({key: None}))))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return repr(key)
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from copy import deepcopy
-from annotationlib import Format
 from dataclasses import dataclass
 from functools import update_wrapper
 from types import FunctionType, MethodType, SimpleNamespace

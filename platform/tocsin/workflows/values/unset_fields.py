@@ -37,7 +37,7 @@ def is_equal(first: Any, second: Any) -> bool:
         return True
     try:
         return bool(first == second)
-    except (TypeError, ValueError):  # arrays
+    except TypeError, ValueError:  # arrays
         return cls is type(second)
 
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from anthropic import types as anthropic
 from langchain_core import messages as langchain
@@ -22,7 +22,7 @@ from openai.types import chat as openai
 from openai.types.responses import ResponseInputItemParam
 from pydantic import BaseModel
 from pydantic_ai import messages as pydantic_ai
-from typing_extensions import get_type_hints, is_typeddict
+from typing_extensions import is_typeddict
 
 from tocsin import activity, workflow
 from tocsin.workflows import testing

@@ -256,7 +256,7 @@ def test_payload_has_the_size_and_the_copy_of_its_json(draws):
         value = draws.draw(generated.values)
         arguments = data.encode_arguments(function, [], {"value": value})
         result = data.encode_result(function, value, is_public=False)
-    except (NotJsonError, ValidationError):
+    except NotJsonError, ValidationError:
         return
     for payload in (arguments, result):
         assert json_size(payload.fields, payload) == json_size(payload.fields)
