@@ -13,6 +13,7 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+from annotationlib import Format
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -142,7 +143,9 @@ def _check_function(function: Callable[..., Any], args: Sequence[Any], kwargs: M
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{name} is a generator, so a call would execute nothing: remove yield")
     try:
-        inspect.signature(function, follow_wrapped=False).bind(*args, **kwargs)
+        inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF).bind(
+            *args, **kwargs
+        )
     except TypeError as error:
         raise TypeError(f"@job cannot call {name} ({error}): correct its args and kwargs") from None
 

@@ -6,6 +6,7 @@ import inspect
 import json
 import sys
 import warnings
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
@@ -128,9 +129,10 @@ def _warn_about_hidden_parameters(
 @lru_cache(maxsize=1024)
 def _keyword_parameters(function: Callable[..., Any], arg_count: int) -> tuple[str, ...]:
     """Return the parameters that accept a keyword after this number of positional arguments."""
+    parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters
     return tuple(
         parameter.name
-        for place, parameter in enumerate(inspect.signature(function).parameters.values())
+        for place, parameter in enumerate(parameters.values())
         if parameter.kind is parameter.KEYWORD_ONLY
         or (parameter.kind is parameter.POSITIONAL_OR_KEYWORD and place >= arg_count)
     )
@@ -261,7 +263,7 @@ def split(workflow: Workflow[..., Any] | str, options: dict[str, Any]) -> dict[s
 
 @lru_cache(maxsize=1024)
 def _limits_of(function: Callable[..., Any]) -> frozenset[str]:
-    parameters = inspect.signature(function).parameters
+    parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters
     takes_all = any(each.kind is inspect.Parameter.VAR_KEYWORD for each in parameters.values())
     return frozenset() if takes_all else _LIMITS - parameters.keys()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
@@ -18,7 +19,10 @@ registered: dict[str, Hook] = {}  # by name, so that a reloaded module replaces 
 
 def register(hook: Hook) -> None:
     """Add a hook inside the earlier ones. Raises TypeError."""
-    if not (inspect.isgeneratorfunction(hook) and inspect.signature(hook).parameters):
+    if not (
+        inspect.isgeneratorfunction(hook)
+        and inspect.signature(hook, annotation_format=Format.FORWARDREF).parameters
+    ):
         raise TypeError(
             f"hook {getattr(hook, '__name__', hook)} is not a generator function with a parameter: "
             "write `def hook(info): …; yield; …`"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import dis
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -58,7 +59,7 @@ class Update[**P = ..., R = Any]:
         """Call the validator with the arguments that the update will get. Raises its exceptions."""
         assert self.check is not None
         rules = chapter_rules.get()
-        has_types = set(getattr(self.function, "__annotations__", ())) - {"return"}
+        has_types = inspect.get_annotations(self.function, format=Format.FORWARDREF).keys() - {"return"}
         is_typed = has_types and rules.validates_with_update_types
         args, kwargs = data.unpack(self.function if is_typed else self.check, values)
         if inspect.iscoroutine(result := self.check(*args, **kwargs)):
@@ -172,11 +173,15 @@ def result_of(message: str | Function, value: Any) -> Any:
 
 def _bound(method: Function) -> Function:
     """Return the declaration of a message without its parameter `self`."""
-    if not inspect.isfunction(method) or next(iter(inspect.signature(method).parameters), "") != "self":
+    if not inspect.isfunction(method) or _first_parameter(method) != "self":
         raise TypeError(
             f"{method!r:.80} is not a message: give its name, or a method of a class such as Basket.add"
         )
     return MethodType(plain(method, "the declaration of a message"), object())
+
+
+def _first_parameter(function: Function) -> str:
+    return next(iter(inspect.signature(function, annotation_format=Format.FORWARDREF).parameters), "")
 
 
 def has_its_variables(function: Function) -> bool:

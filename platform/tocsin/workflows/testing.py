@@ -26,6 +26,7 @@ import inspect
 import json
 import os
 import random
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from pathlib import Path
@@ -131,7 +132,7 @@ def start(workflow: Workflow[..., Any], *args: Any, **kwargs: Any) -> Flow[Any]:
 
 def _options_in(kwargs: Mapping[str, Any], function: Callable[..., Any], positional: int) -> list[str]:
     """Return the keywords that are options of the test environment and not arguments of the workflow."""
-    parameters = inspect.signature(function).parameters.values()
+    parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
     by_position = [
         parameter
         for parameter in parameters

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import typing
+from annotationlib import Format
 from collections.abc import Iterator
 from typing import Any, TypeVar, Union, get_args, get_origin
 
@@ -36,7 +37,11 @@ def substituted(annotation: Any, generic: Any) -> Any:
 def substituted_fields(cls: type, hints: dict[str, Any], declared_base: Any) -> dict[str, Any]:
     """Return the annotations of a dataclass's fields, each with the type arguments of the class that defines it."""
     aliases = dict(_generic_bases(cls, declared_base))
-    owners = {name: base for base in reversed(cls.__mro__) for name in inspect.get_annotations(base)}
+    owners = {
+        name: base
+        for base in reversed(cls.__mro__)
+        for name in inspect.get_annotations(base, format=Format.FORWARDREF)
+    }
     return {name: substituted(hint, aliases.get(owners.get(name, cls))) for name, hint in hints.items()}
 
 
