@@ -26,6 +26,7 @@ jobs:
       - uses: actions/checkout@v6
       # The checkout belongs to the runner's user, and the action trusts it only during its own step.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run
 
   # CI leaves no test out, and many need Linux. So this job installs as `make dev` does, and runs a job and a workflow.

@@ -1,18 +1,11 @@
 #!/usr/bin/env bash
-# Make a base image from Debian's packages, where no registry can be reached.
+# Make a substitute for python:3.15-slim, where no registry can be reached: Debian 13 with the Python of conda-forge.
 #
-#   ops/offline/base.sh trixie      `tocsin-base:trixie`, a substitute for debian:trixie-slim
-#   ops/offline/base.sh python      `tocsin-base:python`, a substitute for python:3.15-slim
+#   ops/offline/base.sh [IMAGE]      default tocsin-base:python; does nothing when it exists
 #
-# Does nothing if the image exists. Needs mmdebstrap and a Docker engine, which DOCKER_HOST may name.
+# Needs mmdebstrap, micromamba and a Docker engine, which DOCKER_HOST may name.
 set -euo pipefail
-case ${1:-} in
-  trixie) options=(trixie) ;;
-  # Debian 13 has no Python 3.15.
-  python) options=(--include=python3.15-venv,ca-certificates --customize-hook='ln -s /usr/bin/python3.15 "$1/usr/local/bin/python3"' forky) ;;
-  *) echo "usage: ops/offline/base.sh trixie|python" >&2; exit 2 ;;
-esac
-image=tocsin-base:$1
+image=${1:-tocsin-base:python}
 docker image inspect "$image" >/dev/null 2>&1 && exit 0
 unpacked=$(cd "$(dirname "$0")/../.." && pwd)/build/services/mmdebstrap
 [ ! -d "$unpacked" ] || PATH=$unpacked/bin:$PATH
@@ -20,7 +13,20 @@ command -v mmdebstrap >/dev/null || {
   echo "ops/offline/base.sh: mmdebstrap is missing; run: make services SERVICES=mmdebstrap" >&2
   exit 1
 }
-mmdebstrap --quiet --variant=minbase \
+command -v micromamba >/dev/null || {
+  echo "ops/offline/base.sh: micromamba is missing; install it, or use a registry with BASE_IMAGE=python:3.15-slim" >&2
+  exit 1
+}
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
+chmod 755 "$directory" # without root, mmdebstrap reads it as another user
+micromamba create --quiet --yes --always-copy --no-pyc --override-channels --channel conda-forge \
+  --prefix "$directory/python" --relocate-prefix /opt/python python=3.15 >/dev/null
+# Python then trusts the authorities that `update-ca-certificates` adds.
+ln -sf /etc/ssl/certs/ca-certificates.crt "$directory/python/ssl/cert.pem"
+mmdebstrap --quiet --variant=minbase --include=ca-certificates \
+  --customize-hook="copy-in $directory/python /opt" \
+  --customize-hook='ln -s /opt/python/bin/python3 "$1/usr/local/bin/python3"' \
   --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
-  --dpkgopt='path-exclude=/usr/share/locale/*' "${options[@]}" - | docker import - "$image" >/dev/null
+  --dpkgopt='path-exclude=/usr/share/locale/*' trixie - | docker import - "$image" >/dev/null
 echo "made $image"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build images without a registry, from Debian's packages.
+# Build images without a registry, from the packages of Debian and conda-forge.
 #
 #   ops/offline/images.sh tocsin     `tocsin:dev`, packed; with BASE_IMAGE=python:3.15-slim, on a registry's base
 #   ops/offline/images.sh servers    the images in images.env, which compose.yaml can use in place of the official ones
@@ -8,20 +8,19 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 [[ ${1:-} =~ ^(tocsin|servers)$ ]] || { echo "usage: ops/offline/images.sh tocsin|servers" >&2; exit 2; }
 if [ -z "${BASE_IMAGE:-}" ] || [ "$1" = servers ]; then
   BASE_IMAGE=tocsin-base:python
-  ops/offline/base.sh python
+  ops/offline/base.sh "$BASE_IMAGE"
 fi
 # A machine without a registry usually gets its packages through a proxy, whose certificate pip then needs in the build.
 for certificate in /usr/local/share/ca-certificates/*.crt; do
   [ ! -f "$certificate" ] || cp "$certificate" compose/tocsin/
 done
 # Without BuildKit, which Debian does not ship. The host's network, because an engine's bridge may have no way out.
-build() { DOCKER_BUILDKIT=0 docker build --quiet --network host "$@" >/dev/null; }
+build() { DOCKER_BUILDKIT=0 docker build --quiet --network host --build-arg "BASE_IMAGE=$BASE_IMAGE" "$@" >/dev/null; }
 if [ "$1" = tocsin ]; then
-  build --build-arg "BASE_IMAGE=$BASE_IMAGE" --tag tocsin:unpacked .
+  build --tag tocsin:unpacked .
   "${PYTHON:-python3}" ops/offline/pack.py tocsin:unpacked tocsin:dev
 else
-  ops/offline/base.sh trixie
   for server in postgres rabbitmq zookeeper redis; do
-    build --build-arg BASE_IMAGE=tocsin-base:trixie --target "$server" --tag "tocsin-$server:dev" ops/offline/servers
+    build --target "$server" --tag "tocsin-$server:dev" ops/offline/servers
   done
 fi

@@ -6,7 +6,7 @@ The files of SOURCE become one layer: sorted, with one modification time, withou
 images from the same packages and wheels have the same ID, whenever and wherever they are built. The modification time
 is SOURCE_DATE_EPOCH, by default that of the last commit.
 
-The components (Debian packages, Python and its distributions) are in /usr/share/sbom/tocsin.cdx.json, in CycloneDX 1.6.
+The components (system packages, Python and its distributions) are in /usr/share/sbom/tocsin.cdx.json, in CycloneDX 1.6.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ from urllib.parse import quote
 SBOM = "usr/share/sbom/tocsin.cdx.json"
 _DROPPED = re.compile(
     r"(usr/share/(doc|info|lintian|locale|man)|var/(cache|log|lib/apt)|tmp|run)/.+|\.dockerenv"
-    r"|etc/(passwd|group|shadow|gshadow|subuid|subgid)-|var/lib/dpkg/.+-old"
+    r"|etc/(passwd|group|shadow|gshadow|subuid|subgid)-|var/lib/dpkg/.+-old|.+/conda-meta/history"
 )
 _METADATA = re.compile(r".+\.dist-info/METADATA")
+_CONDA_RECORD = re.compile(r".+/conda-meta/.+\.json")
 _SHADOW_DAY = re.compile(rb"^([^:]*:[^:]*:)\d+", re.MULTILINE)  # day on which the password was changed last
 
 
@@ -52,6 +53,9 @@ def packed(export: tarfile.TarFile, layer: IO[bytes], epoch: int) -> None:
                 components += _debian_packages(content.decode())
             elif name == "opt/tocsin/pyvenv.cfg":
                 components.append(_interpreter(content.decode()))
+            elif _CONDA_RECORD.fullmatch(name):
+                components.append(_conda_package(content))
+                continue  # the record has paths of the machine that made the base image
             elif _METADATA.fullmatch(name):
                 components.append(_distribution(content.decode()))
             entry = tarfile.TarInfo(name)
@@ -94,6 +98,13 @@ def _interpreter(venv_settings: str) -> dict[str, Any]:
     (version,) = re.findall(r"^version = (.+)$", venv_settings, re.MULTILINE)
     purl = f"pkg:generic/python@{version}"
     return {"type": "application", "name": "python", "version": version, "purl": purl, "bom-ref": purl}
+
+
+def _conda_package(record: bytes) -> dict[str, Any]:
+    package = json.loads(record)
+    name, version = package["name"], package["version"]
+    purl = f"pkg:conda/{name}@{quote(version, safe='')}?channel=conda-forge"
+    return {"type": "library", "name": name, "version": version, "purl": purl, "bom-ref": purl}
 
 
 def _distribution(metadata: str) -> dict[str, Any]:

@@ -157,7 +157,9 @@ def test_image_runs_tocsin_as_an_ordinary_user_and_lists_its_components(
     assert __version__ in output("tocsin", "--version")
     assert output("id", "-un").strip() == "tocsin"
     components = json.loads(output("cat", "/usr/share/sbom/tocsin.cdx.json"))["components"]
-    assert {"tocsin", "celery", "libc6", "python"} <= {component["name"] for component in components}
+    assert {"tocsin", "celery", "libc6", "python", "libffi"} <= {
+        component["name"] for component in components
+    }
     pins = {line.partition(" ")[0] for line in (ROOT / "constraints.txt").read_text().splitlines()}
     packages = {f"{item['name']}=={item['version']}" for item in components if "pypi" in item["purl"]}
     assert {package.partition("==")[0] for package in packages - pins} == {"tocsin", "pip"}
