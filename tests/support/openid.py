@@ -76,7 +76,8 @@ class OpenIdProvider:
         }
         times = {"iat": now(), "exp": now() + timedelta(minutes=5)}
         headers = {"kid": self._name} if named else {}
-        return jwt.encode(defaults | times | claims, self._key, algorithm="RS256", headers=headers)
+        key = jwt.PyJWK.from_json(RSAAlgorithm.to_jwk(self._key))
+        return jwt.encode(defaults | times | claims, key, algorithm="RS256", headers=headers)
 
     def _log_in(self, query: str) -> str:
         """Return the address to which the browser returns with a code."""

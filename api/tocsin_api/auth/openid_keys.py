@@ -33,7 +33,7 @@ WAIT_SECONDS = 5.0  # for discovery and keys together
 PAUSE_SECONDS = 1.0  # minimum time between fetches, regardless of the number of tokens with unknown keys
 LEEWAY_SECONDS = 30.0  # accepted clock difference to the provider
 MAX_BYTES = 1_048_576  # per response
-_KEY_TYPES = {"RS256": "RSA", "ES256": "EC"}
+_ALGORITHMS = ("RS256", "ES256")
 _log = logging.getLogger("tocsin.api")
 
 
@@ -64,18 +64,18 @@ class ProviderKeys:
         header = jwt.get_unverified_header(token)
         algorithm = header.get("alg")
         key_id = header.get("kid")
-        if algorithm not in _KEY_TYPES:
+        if algorithm not in _ALGORITHMS:
             raise jwt.InvalidAlgorithmError(f"the algorithm is {algorithm}, not RS256 or ES256")
         now = monotonic()
         if self._keys and now - self._renewed > RENEW_SECONDS and now - self._began > RETRY_SECONDS:
             self._begin()
         for key in self._keys:
-            if key.key_type != _KEY_TYPES[algorithm] or key_id not in (None, key.key_id):
+            if key.algorithm_name != algorithm or key_id not in (None, key.key_id):
                 continue
             try:
                 claims: dict[str, Any] = jwt.decode(
                     token,
-                    key.key,
+                    key,
                     algorithms=[algorithm],
                     audience=audience,
                     issuer=self.issuer,
