@@ -38,6 +38,7 @@ from tocsin.store.shards.day_ranges import groups
 log = logging.getLogger(__name__)
 BUSY_INTERVAL = 0.25  # seconds between two rounds while runs wait
 SERVED_INTERVAL = 1.0  # seconds between two reads of the queues that have a worker
+RESTORE_INTERVAL = 60.0  # seconds between two checks of the runs that rank behind all tiers
 MAX_WAITING_RUNS = 200  # waiting runs read per limit and shard in one round
 MAX_GRANTED_RUNS = 1000  # the same for a limit with more free permits than that
 
@@ -52,7 +53,7 @@ class PermitGranter(PeriodicService):
         self._reachable: list[Shard] = []  # in this round; runs of other shards wait and keep their permits
         self._served: frozenset[str] = frozenset()
         self._served_at = -inf
-        self._ranked_for: dict[str, frozenset[str]] = {}  # the served queues in each team's last round
+        self._ranked_for: dict[str, tuple[frozenset[str], float]] = {}  # served queues and period, by team
 
     def run_round(self) -> float | None:
         """Grant the permits that are free."""
@@ -143,11 +144,11 @@ class PermitGranter(PeriodicService):
 
     def _restore_ranks(self, namespace: str, limit_keys: set[str], served: frozenset[str]) -> bool:
         """Put runs back into their tiers once their queue has a worker again; return whether there were any."""
-        before = self._ranked_for.get(namespace)
-        may_restore = served != before and not (served and before and served < before)
-        if may_restore and self._rerank(limit_keys, served, UNSERVED):
+        # Also periodically, because a correction or an edit skips the rows that are locked.
+        occasion = served, clock.monotonic() // RESTORE_INTERVAL
+        if occasion != self._ranked_for.get(namespace) and self._rerank(limit_keys, served, UNSERVED):
             return True
-        self._ranked_for[namespace] = served
+        self._ranked_for[namespace] = occasion
         return False
 
     def _correct_ranks(self, waiting: Sequence[WaitingRun], served: frozenset[str]) -> bool:

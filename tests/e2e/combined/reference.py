@@ -77,6 +77,13 @@ class Job:
         stops = [] if self.paused or self.deleted else sorted({*self.calendar.named, *self.calendar.times})
         return [at for at in stops if self.cursor < at <= until]
 
+    def pass_recorded_days(self, now):
+        """Move to the next due time behind an excluded day, which a node records as a whole."""
+        closed = {at // DAY for at, gap in self.gaps.items() if gap[2] is self.calendar}
+        for later in [at for at in self.pending(now) if at // DAY not in closed][:1]:
+            for at in self.pending(later - 1):
+                self.gaps[at], self.cursor = ("excluded", now, self.calendar), at
+
     def due(self, at):
         return at + self.delay(at, self.jitter)
 
@@ -152,6 +159,8 @@ class Model:
 
     def change(self, job, **fields):  # an edit, pause, resume or deletion
         old, new, is_paused = job.calendar, fields.get("calendar", job.calendar), fields.get("paused", job.paused)
+        if new is not old and not job.paused:
+            job.pass_recorded_days(self.now)
         due = [[(at, at in each.times) for at in sorted({*each.named, *each.times}) if at <= self.now
                 and at >= min(job.pending(self.now), default=NEVER)] for each in (old, new)]
         if job.paused or is_paused or "deleted" in fields or (new is not old and (not due[0] or due[0] != due[1])):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import sys
 from collections import Counter
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from types import SimpleNamespace
@@ -560,6 +561,45 @@ def test_day_merged_into_the_past_agrees_with_the_model(tocsin: Deployment) -> N
         sequence.agree()
     assert steps["shifted_day_lost"] == 1
     sequence.teardown()
+
+
+WORKFLOW_JOB = {
+    "calendar": Calendar((0, 6, 12, 18), 1, (2,), "next"), "after": [], "when": "success", "overlap": "allow",
+    "catch_up": "none", "window": 60, "jitter": 0, "kind": "workflow", "has_levels": False, "notifies": True,
+    "behaviour": "fail",
+}  # fmt: skip
+
+
+def follow(sequence: Sequence, steps: list[Callable[[], None]]) -> None:
+    sequence.create([WORKFLOW_JOB] * 3, list(CREATIONS))
+    for step in steps:
+        step()
+        sequence.agree()
+    sequence.teardown()
+
+
+@pytest.mark.slow
+def test_redriven_workflow_that_has_not_begun_follows_an_edit_of_the_kind(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    redrive = partial(sequence.repair, 0, 1, "fail", "redrive")
+    edit = partial(sequence.edit_execution, "a", "kind", "apply")
+    follow(sequence, [sequence.advance, sequence.maintenance, redrive, edit, sequence.maintenance])
+    assert sequence.model.jobs["a"].runs[0].kind == "http"
+
+
+@pytest.mark.slow
+def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    edit = partial(sequence.edit_exclusions, (), None, "apply")
+    steps = [
+        *[sequence.advance] * 7,
+        sequence.maintenance,
+        *[sequence.advance] * 2,
+        edit,
+        sequence.maintenance,
+    ]
+    follow(sequence, steps)
+    assert sequence.model.jobs["a"].gap(2 * reference.DAY) == "missed"
 
 
 def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:

@@ -139,7 +139,7 @@ def follow(conn: psycopg.Connection[Any], edits: Sequence[Edit]) -> None:
         (UNQUEUE, [edit for edit in edits if edit.may_hold_runs_back or edit.changes_limit]),
         # A worker that is claiming a run has read the old task, so that run is sent again too.
         (RECALL, [edit for edit in edits if edit.changes_queue or edit.replaces_begun_task]),
-        (RANK_AGAIN, [edit for edit in edits if edit.old.tier != edit.new.tier]),
+        (RANK_AGAIN, [edit for edit in edits if edit.changes_queue]),
         (_REQUEST_PERMITS, [edit for edit in edits if edit.adds_rate_to_queue]),
     ):
         if affected:

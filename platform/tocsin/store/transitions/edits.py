@@ -3,6 +3,7 @@
 Their days are those of `live_runs.days_of_jobs`.
 """
 
+from tocsin.model.policy import UNSERVED
 from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store.run_sql import accounts
 from tocsin.store.run_sql.accounts import HAS_BEGUN
@@ -44,12 +45,14 @@ LOCKED_RUNS = f"""live AS MATERIALIZED (
     SELECT r.*, e.was_workflow, e.is_other_kind, e.has_policy, e.task {_LIVE_RUNS} {_LOCK_RUNS}
 )"""
 # A poll needs the address and the headers of its call. A workflow reads its function and arguments from its history,
-# and a container is found by its name, so these need the old task only if the kind changes.
+# and a container is found by its name, so these need the old task only if the kind changes. The history of a
+# redriven workflow does not count until the workflow has begun again.
 KEEP_TASKS = f"""
 WITH {EDITS}, {LOCKED_RUNS}, begun AS (
     SELECT *, greatest(attempt, coalesce(past_attempts, 0) + 1) AS number FROM live r
     WHERE status = 'running' OR poll_url IS NOT NULL OR sent_attempt = attempt OR is_other_kind AND CASE
-        WHEN was_workflow THEN EXISTS (SELECT FROM workflow_events x WHERE {_THAT_RUN})
+        WHEN was_workflow THEN (past_attempts IS NULL OR started_at IS NOT NULL)
+                               AND EXISTS (SELECT FROM workflow_events x WHERE {_THAT_RUN})
                                OR EXISTS (SELECT FROM workflow_inbox x WHERE {SAME_RUN} AND kind = 'repair')
         ELSE reason = 'handed_over' AND task_kind IN ({sql_list(lambda kind: kind.is_adopted)}) END
 )
@@ -84,14 +87,16 @@ INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_ver
 SELECT partition_id, clock_timestamp(), job_id, scheduled_at, 'run', job_version, attempt + 1 FROM unqueued
 WHERE NOT limited ON CONFLICT DO NOTHING
 """
-# Index: gate_queue_pkey. Moves the unbegun runs that wait for a permit to the tier of their job.
+# Index: gate_queue_pkey. Moves the unbegun runs that wait for a permit to the tier of their job, also those that
+# ranked behind all tiers because their old queue had no worker. Activities and backfills have tiers of their own.
 RANK_AGAIN = f"""
 WITH {EDITS}, free_places AS MATERIALIZED (
     SELECT {_KEY} FROM edits e JOIN gate_queue x ON {_SAME_JOB} AND x.rank >= 0 FOR UPDATE OF x SKIP LOCKED
 )
-UPDATE gate_queue x SET rank = {rank_of("j.tier")}
+UPDATE gate_queue x SET rank = CASE WHEN run.own IS NULL AND run.origin <> 'backfill' THEN {rank_of("j.tier")}
+                                    ELSE mod(x.rank, {UNSERVED}) END
 FROM free_places r JOIN jobs j USING (partition_id, job_id) CROSS JOIN {live_run_of("r")} run
-WHERE {SAME_RUN} AND run.own IS NULL AND run.origin <> 'backfill'
+WHERE {SAME_RUN}
 """
 # Runs that were sent count for the new policy. The others become due again, and are admitted by the new policy or
 # limit.

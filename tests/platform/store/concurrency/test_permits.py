@@ -345,6 +345,12 @@ def test_runs_without_a_worker_let_others_pass_and_keep_their_order(
         assert queued_jobs() == abandoned[:1], "without any worker, all runs are in their old places"
         assert queued_jobs("batch") == [healthy]
         assert queued_jobs("batch", "default.gpu") == abandoned[:1]
+        assert queued_jobs("batch") == [healthy]
+        # An edit that has skipped the locked row of its run.
+        assert queued_jobs("batch", "default") == [healthy]
+        bench.conn.execute("UPDATE jobs SET pool = 'default' WHERE job_id = %s", (abandoned[1],))
+        monkeypatch.setattr("beatshard.services.permits.RESTORE_INTERVAL", 1e-9)
+        assert queued_jobs("batch", "default") == abandoned[1:2]
 
 
 def test_workflow_without_a_worker_keeps_its_place(bench: Bench) -> None:
