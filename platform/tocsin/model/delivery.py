@@ -37,13 +37,14 @@ class Verdict(StrEnum):
 class Delivery(Struct, frozen=True, kw_only=True, omit_defaults=True, rename="camel"):
     """Content of the column `delivery`."""
 
-    token: UUID | None = None  # of the message that the following six fields describe
+    token: UUID | None = None  # of the message that the following seven fields describe
     state: State | None = None
     holder: str = ""
     sequence: int = 0
     has_lease: bool = False
     alive_until: datetime | None = None  # by the last heartbeat, of a running task without a lease
     is_redelivered: bool = False  # a second copy was discarded while the task had no lease
+    discarded_holder: str | None = None  # of that copy, whose late heartbeats must not take the attempt over
     has_begun: bool = False  # any message of the run
     silent_since: datetime | None = None  # when the lease expired
     overtaken_token: UUID | None = None  # of a message whose probe has arrived before it
@@ -99,10 +100,12 @@ def decide_progress(
     is_alive = was_running and ((attempt.lease_end if before.has_lease else before.alive_until) or now) > now
     if report.sequence < before.sequence:
         return Verdict.DUPLICATE if report.state == "starting" else Verdict.ACCEPTED
+    if report.holder == before.discarded_holder:
+        return Verdict.DUPLICATE
     if is_alive and not is_same_holder and report.sequence == before.sequence:
         if before.has_lease or report.state != "starting":
             return Verdict.DUPLICATE
-        delivery = replace(before, has_lease=True, is_redelivered=True)
+        delivery = replace(before, has_lease=True, is_redelivered=True, discarded_holder=report.holder)
         deadline = attempt.deadline or now + timeout
         return AwaitedAttempt(delivery=delivery, deadline=deadline, lease_end=before.alive_until)
     if is_same_holder and before.state == "queued" and report.state != "starting":
@@ -137,6 +140,7 @@ def decide_progress(
         has_lease=has_lease,
         alive_until=now + report.lease if state == "running" and not has_lease else None,
         is_redelivered=is_redelivered,
+        discarded_holder=before.discarded_holder,
         has_begun=before.has_begun or state == "running",
     )
     return AwaitedAttempt(delivery=delivery, deadline=deadline, lease_end=lease_end)
