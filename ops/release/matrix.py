@@ -35,7 +35,7 @@ ONLY_WITH_PINNED_VERSIONS = (
     "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
     "tests/platform/security/test_tls.py::test_redis_is_verified_like_the_other_servers",
 )
-# These tests need pydantic-ai, which excludes the oldest pydantic.
+# These tests need pydantic-ai, which excludes the oldest libraries.
 AGENT_TESTS = (
     "tests/platform/workflows/test_agent_example.py",
     "tests/platform/workflows/test_large_contexts.py::test_agent_",

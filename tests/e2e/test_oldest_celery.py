@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.oldest_python import OLDEST_CELERY
 from tests.support.paths import ROOT
 from tests.support.platform import Platform
 from tests.support.processes import Process
@@ -21,6 +20,8 @@ from tests.support.tools import install_packages
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.gate]
 
+# Earlier versions do not work with this Python.
+OLDEST_CELERY = ("celery==5.3.6", "kombu==5.3.4", "amqp==5.1.1")
 _APP = """
     import os
     import tocsin_track
@@ -95,10 +96,9 @@ def test_replacement_of_celery_beat_and_a_tracked_app(
                 )
                 run = platform.wait_for_end(platform.trigger(f"name:{task}"))
                 ended.append((run["status"], run["error"]))
-        assert platform.database.execute("SELECT task, retries FROM delayed_tasks").fetchall() == [
-            ("team.fail", 1)
-        ]
-    assert ended == [("succeeded", None), ("failed", "LookupError: no such account")]
+        delayed_tasks = platform.database.execute("SELECT task, retries FROM delayed_tasks").fetchall()
+    assert ended == [("succeeded", None), ("failed", "LookupError: no such account")], worker.text()
+    assert delayed_tasks == [("team.fail", 1)], worker.text()
 
 
 @pytest.mark.long
