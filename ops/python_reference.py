@@ -80,6 +80,7 @@ def _call(name: str, function: Any) -> str:
     if positional and positional[0].arg == "self":
         del positional[0]
     definition.body, definition.decorator_list = [ast.Expr(ast.Constant(...))], []
+    definition.type_params = []
     definition.returns = None if definition.name == "__init__" else definition.returns
     definition.name = "_" * len(name)  # the formatter needs a plain name of the same length
     command = [sys.executable, "-m", "ruff", "format", "--isolated", "--line-length=80", "-"]

@@ -35,13 +35,6 @@ ONLY_WITH_PINNED_VERSIONS = (
     "tests/tasks/messages/test_consumer.py::test_lost_connection_is_logged_without_a_traceback",
     "tests/platform/security/test_tls.py::test_redis_is_verified_like_the_other_servers",
 )
-# These tests need pydantic-ai, which excludes the oldest libraries.
-AGENT_TESTS = (
-    "tests/platform/workflows/test_agent_example.py",
-    "tests/platform/workflows/test_large_contexts.py::test_agent_",
-    "tests/tasks/workflows/test_unrecorded_arguments.py::test_agent_",
-    "tests/tasks/workflows/test_unrecorded_arguments.py::test_history_of_an_agent_",
-)
 
 
 class Versions(NamedTuple):
@@ -50,7 +43,6 @@ class Versions(NamedTuple):
     packages: tuple[str, ...]
     resolution: str
     deselected: tuple[str, ...] = ()
-    test_packages: tuple[str, ...] = ()
 
 
 MATRIX = {
@@ -58,12 +50,11 @@ MATRIX = {
     "oldest": Versions(
         ("postgresql=14",),
         "--resolution=lowest-direct",
-        ONLY_WITH_PINNED_VERSIONS + AGENT_TESTS,
+        ONLY_WITH_PINNED_VERSIONS,
     ),
     "newest": Versions(
         ("postgresql=18", "rabbitmq-server=4"),
         "--constraint=constraints.txt",
-        test_packages=("pydantic-ai-slim",),
     ),
 }
 
@@ -108,7 +99,7 @@ def check(versions: Versions, directory: Path, arguments: list[str]) -> None:
     pins.unlink()
     _run(*compile_pins, "--constraint", features)
     # Overridden, because some tools of the tests declare higher bounds than tocsin.
-    _run(*install, "--override", pins, f"{wheel}[test]", *versions.test_packages)
+    _run(*install, "--override", pins, f"{wheel}[test]", "pydantic-ai-slim")
     env = {**os.environ, "TEST_POSTGRES": str(conda / "bin")}
     if (rabbitmq := conda / "lib/rabbitmq/sbin").exists():
         erlang = conda / "lib/erlang/bin"  # conda's own `bin` lacks erl_call

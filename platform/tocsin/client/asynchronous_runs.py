@@ -59,8 +59,8 @@ class AsyncRun(RunOut):
         return self._client.logs(self.run_id, attempt=attempt, follow=follow)
 
 
-class AsyncWorkflowRun[R = Any](AsyncRun):
-    """Run of a workflow whose function returns `R`, which is `Any` for a workflow given by its name."""
+class AsyncWorkflowRun[R = Any](AsyncRun):  # Any for a workflow given by its name
+    """Run of a workflow whose function returns `R`."""
 
     answer_id: str | None = None  # ID of the update that was sent with the start
     repeated_calls: list[CallsOut] | None = None  # after `reset`

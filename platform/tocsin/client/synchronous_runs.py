@@ -57,8 +57,8 @@ class Run(RunOut):
         return self._client.logs(self.run_id, attempt=attempt, follow=follow)
 
 
-class WorkflowRun[R = Any](Run):
-    """Run of a workflow whose function returns `R`, which is `Any` for a workflow given by its name."""
+class WorkflowRun[R = Any](Run):  # Any for a workflow given by its name
+    """Run of a workflow whose function returns `R`."""
 
     answer_id: str | None = None  # ID of the update that was sent with the start
     repeated_calls: list[CallsOut] | None = None  # after `reset`

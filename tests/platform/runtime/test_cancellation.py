@@ -44,4 +44,4 @@ def test_listener_ends_at_each_step_of_connecting(database_url: str, monkeypatch
     listener = Listener(parse_shards(database_url).shards[0], {"channel": print})
     for iterations in range(30):
         assert asyncio.run(ends_when_cancelled(listener.run(), iterations)), iterations
-    gc.collect()  # psycopg 3.2 leaves half-open connections, for which DROP DATABASE would wait
+    gc.collect()  # psycopg may leave half-open connections, for which DROP DATABASE would wait
