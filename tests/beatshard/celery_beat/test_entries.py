@@ -217,8 +217,8 @@ def entries_of(path: Path) -> dict[str, Any]:
     """Return the entries of a file; reading one with solar schedules requires a library."""
     entries: dict[str, Any] = {}
     try:
-        # Celery would register the file's tasks in every app of later tests.
-        with patch("celery._state._on_app_finalizers", set()):
+        # Celery would register the file's tasks in every app of later tests, and make its app their current one.
+        with patch("celery._state._on_app_finalizers", set()), patch("celery._state._tls.current_app", None):
             variables = runpy.run_path(str(path))
         for value in variables.values():
             if type(value) is dict and value and all("schedule" in each for each in value.values()):
