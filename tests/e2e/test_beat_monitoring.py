@@ -146,4 +146,4 @@ def test_memory_at_rest_is_near_that_of_celery_beat(monitored: Monitored) -> Non
         process.wait_for_line("Sending due task", skip=3)
     stock, ours = map(_memory, processes)
     print(f"celery beat: {stock / 1024:.0f} MB, beatshard.Scheduler: {ours / 1024:.0f} MB")
-    assert ours - stock < 54_000
+    assert ours < 2.1 * stock, "the manual says about twice as much"

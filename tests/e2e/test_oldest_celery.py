@@ -109,6 +109,7 @@ def test_messages_are_those_of_celery_beat(oldest: str) -> None:
         "-m",
         "pytest",
         "-q",
+        "-Wdefault",  # this Celery uses functions that Python has deprecated
         "-p",
         "no:cacheprovider",
         "tests/beatshard/celery_beat/test_sent_messages.py",
