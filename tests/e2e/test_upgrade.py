@@ -148,13 +148,23 @@ def test_upgrade_and_the_way_back_under_load(
             receiver.wait_for_more(_CALLS)
             # Rollback: the schema stays upgraded.
             platform.client = platform.api_with()
-            platform.node()
-            platform.worker()
+            old = [platform.api, platform.node(), platform.worker()]
             start_old_run(4)
-            receiver.wait_for_more(_CALLS)
             for process in reversed(new):
                 assert process.terminate() == 0, process.text()
             start_old_run(5)
+            receiver.wait_for_more(_CALLS)
+            # The old worker completes its own workflows. Those that the new one has begun wait for the second upgrade.
+            latest = platform.runs(orders)[-1]["runId"]
+            platform.wait(
+                lambda: any(run["runId"] > latest for run in platform.runs(orders, status="succeeded"))
+            )
+            platform.client = platform.api_with(**THIS_RELEASE)
+            platform.node(**THIS_RELEASE)
+            platform.worker(**workflow_load.environment())
+            for process in reversed(old):
+                assert process.terminate() == 0, process.text()
+            start_old_run(6)
             receiver.wait_for_more(_CALLS)
         runs = platform.quiet(*jobs, *failing, young, by_hand)
         judge(receiver, runs, failing, manual.run_ids)

@@ -138,10 +138,15 @@ class Platform:
 
     def embedded_workers(self, layout: str, **env: str) -> Process:
         """Start a program with workers of its own, and wait until they consume; see `embedded_program`."""
+        process = self.embedded_program(layout, **env)
+        process.wait_for_line(r"worker[_ ]ready", skip=layout == "split")
+        return process
+
+    def embedded_program(self, layout: str, **env: str) -> Process:
+        """Start a program with workers of its own."""
         command = [sys.executable, "-m", "tests.support.embedded_program", layout]
         process = self.start(command, name="worker", cwd=ROOT, **env)
         self._stack.callback(process.kill)
-        process.wait_for_line(r"worker[_ ]ready", skip=layout == "split")
         return process
 
     def create(self, name: str, url: str, **document: Any) -> str:

@@ -52,6 +52,12 @@ class Shop:
             return self.platform.worker(**self.env | env)
         return self.platform.embedded_workers(self.layout, **self.env | env)
 
+    def run_worker_until_it_dies(self, **env: str) -> int:
+        """Return the exit code of a worker, which may die before it reports that it is ready."""
+        if self.layout == "command":
+            return self.platform.process("worker", **self.env | env).wait()
+        return self.platform.embedded_program(self.layout, **self.env | env).wait()
+
     def start(self, name: str, *args: Any, **kwargs: Any) -> str:
         """Start a workflow of `shop`; return its run ID."""
         task = {"workflow": {"name": f"workflows.shop.{name}", "args": args, "kwargs": kwargs}}

@@ -73,7 +73,7 @@ def test_workflow_without_a_suitable_worker_reports_it_and_waits(shop: Shop) -> 
 @pytest.mark.slow
 def test_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
     run = _start(shop, "survives", "transfer")
-    assert shop.worker(**NEXT).wait() == 5
+    assert shop.run_worker_until_it_dies(**NEXT) == 5
     shop.worker(**NEXT)
     assert result_of(ended(shop, run)) == "lease_expired"
     assert _calls(shop) == ["/ok?transfer=1"]
@@ -82,7 +82,7 @@ def test_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
 @pytest.mark.slow
 def test_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
     run = _start(shop, "survives", "kill_once")
-    assert shop.worker(**NEXT).wait() == 5
+    assert shop.run_worker_until_it_dies(**NEXT) == 5
     shop.worker(**NEXT)
     assert result_of(ended(shop, run)) == 2
     assert _calls(shop) == ["/ok?attempt=1", "/ok?attempt=2"]

@@ -76,6 +76,7 @@ def _count(shop: Shop, condition: str) -> int:
 
 def test_result_that_the_failed_run_has_not_read_is_used(shop: Shop) -> None:
     worker, run = shop.worker(**OLD), _start(shop, "meanwhile", "pay", False)
+    shop.platform.wait(lambda: "/hold" in _calls(shop))  # a pause would hold an activity that has not begun
     _wait_until_asleep(shop, run)
     _post(shop, f"/{run}/pause")
     _post(shop, f"/{run}/signal", name="proceed")

@@ -87,7 +87,7 @@ def test_numbers_are_accepted_as_text_and_refused_signals_are_recorded() -> None
 def test_activity_that_kills_its_worker_uses_up_its_attempts(shop: Shop) -> None:
     run_id = shop.start("deadly")
     for _ in range(2):  # once per attempt
-        assert shop.worker().wait() == 5
+        assert shop.run_worker_until_it_dies() == 5
     shop.worker()
     assert result_of(shop.platform.wait_for_end(run_id)) == "lease_expired"
     assert len(shop.receiver.requests()) == 2
