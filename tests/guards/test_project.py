@@ -22,17 +22,18 @@ CLIENT = tomllib.loads((ROOT / "client/pyproject.toml").read_text())["project"]
 NOT_IMPORTED = {"tzdata", "packaging", "sniffio"}
 
 # Versions that public Celery projects had pinned in 2026, as far as tocsin depends on the package.
+# Their pins of psycopg and pydantic are left out, because those versions have no wheels for Python 3.15.
 PINS = {
-    "Saleor": "anyio==4.10.0 celery==5.6.3 psycopg==3.3.4 tzdata==2025.2",
-    "paperless-ngx": "anyio==4.12.1 celery==5.6.3 psycopg==3.3.0 sqlalchemy==2.0.46",
+    "Saleor": "anyio==4.10.0 celery==5.6.3 tzdata==2025.2",
+    "paperless-ngx": "anyio==4.12.1 celery==5.6.3 sqlalchemy==2.0.46",
     "Onyx": "anyio==4.11.0 celery==5.5.1 tzdata==2025.2",
     "Indico": "celery==5.6.3 sqlalchemy==1.4.54",
-    "Read the Docs": "anyio==4.14.2 celery==5.6.3 pydantic==2.13.4",
-    "wger": "celery==5.6.3 psycopg==3.3.4 pydantic==2.13.4",
+    "Read the Docs": "anyio==4.14.2 celery==5.6.3",
+    "wger": "celery==5.6.3",
     "Nautobot": "celery==5.6.3",
-    "BookWyrm": "celery==5.6.2 psycopg==3.2.9 redis==5.0.3",
-    "Plane": "anyio==4.17.0 celery==5.4.0 psycopg==3.3.0 uvicorn==0.29.0",
-    "DefectDojo": "anyio==4.17.0 celery==5.6.3 psycopg==3.3.4 sqlalchemy==2.0.51",
+    "BookWyrm": "celery==5.6.2 redis==5.0.3",
+    "Plane": "anyio==4.17.0 celery==5.4.0 uvicorn==0.29.0",
+    "DefectDojo": "anyio==4.17.0 celery==5.6.3 sqlalchemy==2.0.51",
 }
 
 

@@ -35,8 +35,9 @@ def test_time_of_a_result_is_read_in_the_zone_of_its_backend(tmp_path, zone):
 
 
 def test_hook_has_the_same_versions_of_celery_as_tocsin():
+    """The first releases of Celery 5.3 work only with the earlier Pythons that the hook also supports."""
     track, tocsin = (
         tomllib.loads((directory / "pyproject.toml").read_text())["project"]["dependencies"]
         for directory in (ROOT / "track", ROOT)
     )
-    assert set(track) <= set(tocsin)
+    assert {requirement.replace(">=5.3,", ">=5.3.6,") for requirement in track} <= set(tocsin)
