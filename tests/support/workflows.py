@@ -80,11 +80,13 @@ class Incidents:
     def __init__(self, shop: Shop, folder: Path) -> None:
         self.shop, self.platform, self.folder = shop, shop.platform, folder
         self.other_shards: list[psycopg.Connection[Any]] = []
+        self.env = {"TOCSIN_WORKFLOWS": "workflows.incidents", "LEDGER_FOLDER": str(folder)}
 
     def worker(self, **env: str) -> Any:
-        return self.shop.worker(
-            **{"TOCSIN_WORKFLOWS": "workflows.incidents", "LEDGER_FOLDER": str(self.folder)} | env
-        )
+        return self.shop.worker(**self.env | env)
+
+    def run_worker_until_it_dies(self, **env: str) -> int:
+        return self.shop.run_worker_until_it_dies(**self.env | env)
 
     def ledger(self, tag: str) -> Ledger:
         return Ledger(tag, self.folder)

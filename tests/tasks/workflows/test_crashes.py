@@ -24,8 +24,7 @@ def test_workers_can_die_at_every_crash_point(shop: Shop, half: int) -> None:
     points = WORKERS[half::2]
     run = shop.start("long_way", 2 * len(points))
     for name in points:
-        worker = shop.worker(TOCSIN_CRASH_AT=f"{name}:2")
-        assert worker.wait() == -signal.SIGKILL, name
+        assert shop.run_worker_until_it_dies(TOCSIN_CRASH_AT=f"{name}:2") == -signal.SIGKILL, name
     shop.worker()
     assert result_of(ended(shop, run)) == 3 * 2 * len(points)
     calls = [request.path for request in shop.receiver.requests()]

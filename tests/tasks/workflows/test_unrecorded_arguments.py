@@ -67,7 +67,7 @@ def test_cancelled_run_loses_its_arguments(incidents: Incidents) -> None:
 @pytest.mark.slow
 def test_next_worker_and_reset_take_the_arguments_from_the_code(incidents: Incidents) -> None:
     run = _start(incidents, "in_turn", ["one", "kills", "two"])
-    assert incidents.worker(**APP).wait() == 5
+    assert incidents.run_worker_until_it_dies(**APP) == 5
     incidents.worker(**APP)
     results = ["PRIVATE ONE", "PRIVATE KILLS", "PRIVATE TWO"]
     assert incidents.outcome(run) == results
@@ -101,7 +101,8 @@ def test_agent_continues_after_its_worker_is_killed(incidents: Incidents) -> Non
     with tocsin.Client(str(incidents.platform.client.base_url)) as client:
         run = client.start_workflow("agent.research", "What is a tocsin?", id="question")
         # The second write stores the request to the model that follows the tool call.
-        assert incidents.worker(**example, TOCSIN_CRASH_AT="step-written:2").wait() == -signal.SIGKILL
+        exit_code = incidents.run_worker_until_it_dies(**example, TOCSIN_CRASH_AT="step-written:2")
+        assert exit_code == -signal.SIGKILL
         incidents.worker(**example)
         assert json.loads(answer := run.result()) == {"search": "no entry for a"}
         assert "".join(item.value for item in run.stream()) == answer
