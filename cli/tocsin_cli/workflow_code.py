@@ -36,7 +36,8 @@ def import_modules(names: Iterable[str]) -> None:
 
 def find_unsafe_code() -> list[Unsafe | str]:
     """Return the nondeterministic code in all registered workflows, and annotations that cannot be resolved."""
-    findings = (finding for workflow in definitions.workflows.values() for finding in check(workflow))
+    workflows = list(definitions.workflows.values())  # the check may import further workflows
+    findings = (finding for workflow in workflows for finding in check(workflow))
     return [*findings, *unresolved_annotations()]
 
 

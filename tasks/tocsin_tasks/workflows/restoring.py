@@ -10,6 +10,7 @@ from tocsin.store.attempts.records import Claimed
 from tocsin.store.workflows.workflow_tasks import HistoryPage, WorkflowTask
 from tocsin.workflows import definitions
 from tocsin.workflows.engine.execution import Execution
+from tocsin.workflows.engine.next_attempt import with_call_of
 from tocsin.workflows.errors import DeterminismError
 from tocsin.workflows.history.event_data import from_json
 from tocsin.workflows.history.events import ENDINGS, REQUESTS, Event, Kind
@@ -107,12 +108,16 @@ class Restorer:
     async def _start(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         if self._claimed.hold is not None and page.hold is None:
             raise PostponedError(held(self._claimed))
-        stored = _first_event(await self._reader.whole_claim())
-        started = await self._code.with_codec(self._code.values.opened, stored)
+        started = await self._event_of_task()
         # A workflow with a misspelled name can be cancelled too.
         is_cancelled = any(event.kind is Kind.CANCEL for event in page.inbox)
         workflow = self._new(0, started, needs_code=not is_cancelled or "begun" in started.data)
         return workflow, NewInput([started, *page.inbox], page.queries)
+
+    async def _event_of_task(self) -> Event:
+        """Return the event that starts the claimed task."""
+        stored = _first_event(await self._reader.whole_claim())
+        return await self._code.with_codec(self._code.values.opened, stored)
 
     async def _retry(self, page: HistoryPage) -> tuple[Execution, NewInput]:
         """Begin the next attempt of a workflow that has failed, unless its backoff lasts."""
@@ -120,6 +125,9 @@ class Restorer:
             await answer_from_history(self._reader, self._key, self._claimed.task["workflow"]["name"], page)
             raise PostponedError(WorkflowDecided(workflow_task=backoff))
         first = begin_again(page.history, self._claimed)
+        if self._claimed.is_workflow_job and "retryAt" not in page.history[-1].data:
+            # A redrive executes the job's present task, which may have been corrected since the failure.
+            first = with_call_of(await self._event_of_task(), first)
         workflow = self._new(page.first + len(page.history) - 1, first)
         workflow.began = page.first  # keeps the chapter of the failed attempt
         cancellations = earlier_releases.cancellations_before_retry(page.history)

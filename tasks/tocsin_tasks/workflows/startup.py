@@ -21,9 +21,7 @@ def import_workflows(modules: Sequence[str], codec_name: str) -> None:
     except InvalidError as error:
         logger.error("workflow_import_failed error=%s", error.problems[0].detail, exc_info=error.__cause__)
         raise
-    for annotation in unresolved_annotations():
-        logger.warning("annotation_unresolved: %s", annotation)
-    for workflow in definitions.workflows.values():
+    for workflow in list(definitions.workflows.values()):  # the check may import further workflows
         for finding in check(workflow):
             logger.warning(
                 "workflow_unsafe workflow=%s place=%s: %s: %s",
@@ -32,3 +30,5 @@ def import_workflows(modules: Sequence[str], codec_name: str) -> None:
                 finding.call,
                 finding.fix,
             )
+    for annotation in unresolved_annotations():
+        logger.warning("annotation_unresolved: %s", annotation)

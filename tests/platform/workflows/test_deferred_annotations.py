@@ -87,6 +87,27 @@ def test_workflow_with_later_and_undefined_names_runs_in_a_test() -> None:
     assert flow.finish().value == Invoice(Decimal(5))
 
 
+@dataclass
+class Receipt:
+    log: Logger | None = None
+
+
+def test_activity_does_not_run_if_a_field_of_its_result_has_an_undefined_name() -> None:
+    receipts = []
+
+    @activity
+    def charge() -> Receipt:
+        receipts.append(Receipt())
+        return receipts[-1]
+
+    @workflow
+    async def pay() -> None:
+        await charge()
+
+    assert "charge could not be read (name 'Logger' is not defined)" in str(testing.run(pay).error)
+    assert receipts == []
+
+
 @pytest.mark.usefixtures("tocsin_environment")
 def test_client_starts_a_workflow_with_later_and_undefined_names() -> None:
     run = Client().start_workflow(till, first=Invoice(Decimal(1)), id="till-1")

@@ -66,6 +66,26 @@ def test_lint_names_an_unresolved_annotation(tmp_path: Path) -> None:
     assert "shop.pay: the annotation of order cannot be resolved (name 'Order' is not defined)" in output
 
 
+NESTED_NAMES = """
+from dataclasses import dataclass
+from tocsin import activity
+type Day = date | None
+@dataclass
+class Invoice:
+    total: Decimal
+@activity
+def bill(day: Day) -> list[Invoice]: ...
+"""
+
+
+def test_lint_names_what_a_field_or_an_alias_lacks(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(NESTED_NAMES)
+    exit_code, output = lint("shop", tmp_path)
+    assert exit_code == 1
+    assert "the annotation of day cannot be resolved (name 'date' is not defined)" in output
+    assert "the annotation of the result cannot be resolved (name 'Decimal' is not defined)" in output
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "env", "error"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -16,7 +17,8 @@ from tocsin.workflows.history.events import Event, Kind, deadline_in
 from tocsin.workflows.history.rules import CURRENT_RULES
 
 TOO_LATE = "TimeoutError: the workflow has not ended within the timeout"
-_SAME_IN_EACH_ATTEMPT = ("name", "args", "kwargs", "workflowId", "context", "seed")
+_CALL = ("name", "args", "kwargs", "context")
+_SAME_IN_EACH_ATTEMPT = (*_CALL, "workflowId", "seed")
 
 
 def retry_time(
@@ -61,3 +63,10 @@ def first_event(
             }
         ),
     )
+
+
+def with_call_of(started: Event, first: Event) -> Event:
+    """Return the first event of a chapter with the function, the arguments and the context of a start."""
+    call = {name: value for name, value in started.data.items() if name in _CALL}
+    other_fields = {name: value for name, value in first.data.items() if name not in _CALL}
+    return replace(first, data=from_json(call | other_fields))

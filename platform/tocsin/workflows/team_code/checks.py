@@ -4,6 +4,9 @@ The code is read, not run: each name that a function uses is resolved in the fun
 functions of the team are read too, up to DEPTH levels deep. Activities are skipped, since they may do anything. Code
 that is safe although the check reports it can be listed in `@workflow(trusted=["shop.prices"])`.
 
+The check performs the lazy imports that workflow code uses. Workers rely on this: it registers the activities that
+a restarted worker must execute before any workflow has used their names.
+
 Weakness: a call through a variable, an attribute of an object or a decorator is not detected. Replays find it, with
 its position, on workers and in every test (`tocsin.workflows.testing`).
 """
@@ -17,13 +20,14 @@ import sys
 import textwrap
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from types import CodeType
+from types import CodeType, LazyImportType
 from typing import Any
 
 from tocsin.errors import TocsinError
 from tocsin.workflows.definitions import Activity, Workflow, activities, workflows
 from tocsin.workflows.event_loop.loop import patch_asyncio
 from tocsin.workflows.team_code import syntax_rules
+from tocsin.workflows.values.declared import undefined_name_in
 from tocsin.workflows.values.signatures import UNRESOLVED_FIX, signature_of
 
 DEPTH = 5
@@ -146,13 +150,20 @@ def check(workflow: Workflow[..., Any]) -> list[Unsafe]:
 
 def unresolved_annotations() -> list[str]:
     """Return a finding for each annotation of an activity or workflow whose values cannot get their type."""
+    # Copied, because an annotation may perform a lazy import that adds definitions.
+    definitions: list[Workflow[..., Any] | Activity[..., Any]] = [*workflows.values(), *activities.values()]
     return [
         f"{definition.name}: the annotation of {'the result' if name == 'return' else name} cannot be resolved "
         f"({error}): {UNRESOLVED_FIX}"
-        for registry in (workflows, activities)
-        for definition in registry.values()
-        for name, error in signature_of(definition.function).unresolved.items()
+        for definition in definitions
+        for name, error in _annotation_errors(definition.function).items()
     ]
+
+
+def _annotation_errors(function: Callable[..., Any]) -> dict[str, str]:
+    signature = signature_of(function)
+    nested = {name: undefined_name_in(annotation) for name, annotation in signature.resolved.items()}
+    return signature.unresolved | {name: error for name, error in nested.items() if error}
 
 
 def _check_function(
@@ -217,6 +228,12 @@ class _Names:
 
     def resolve(self, node: ast.AST) -> Any:
         """Return the object of a dotted name; None if it is unknown before the function runs."""
+        try:
+            return self._look_up(node)
+        except Exception:  # a lazy import has failed, as it will when the workflow uses the name
+            return None
+
+    def _look_up(self, node: ast.AST) -> Any:
         if isinstance(node, ast.Attribute):
             owner = self.resolve(node.value)
             # Only modules and classes: an attribute of an object may be computed.
@@ -225,7 +242,8 @@ class _Names:
             )
         if not isinstance(node, ast.Name) or node.id in self._local:
             return None
-        return self._objects.get(node.id)
+        value = self._objects.get(node.id)
+        return value.resolve() if type(value) is LazyImportType else value
 
     def full_name(self, used: Any, node: ast.AST) -> str:
         """Return the module and qualified name of `used`; empty if a use of this name is always safe."""

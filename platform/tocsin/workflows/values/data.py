@@ -22,7 +22,7 @@ from tocsin.workflows.errors import NotJsonError
 from tocsin.workflows.history.payload import Payload
 from tocsin.workflows.history.rules import CURRENT_RULES, chapter_rules
 from tocsin.workflows.values import tagged_form
-from tocsin.workflows.values.declared import declared_by
+from tocsin.workflows.values.declared import declared_by, undefined_name_in
 from tocsin.workflows.values.decoding import decode, decode_result, for_receiver, invalid, is_of_plain_type
 from tocsin.workflows.values.encoding import NO_COPY, Encoded, encode
 from tocsin.workflows.values.json_text import encode_json
@@ -32,7 +32,7 @@ from tocsin.workflows.values.plain_json import quoted as quoted
 from tocsin.workflows.values.plain_json import to_json as to_json
 from tocsin.workflows.values.refusals import Place, refuse_secrets
 from tocsin.workflows.values.refusals import is_accepted as is_accepted
-from tocsin.workflows.values.signatures import Signature, signature_of
+from tocsin.workflows.values.signatures import UNRESOLVED_FIX, Signature, signature_of
 
 Arguments = dict[str, Any]  # {"args": […], "kwargs": {…}}
 _CONTAINERS = (list, dict, set, frozenset, tuple)
@@ -53,13 +53,15 @@ def encode_call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mappi
 
 def _check_result_type(signature: Signature, function: Callable[..., Any]) -> None:
     annotation = signature.types.get("return", Any)
+    problem = f"the result of {getattr(function, '__name__', function)} could not be read"
+    if undefined_name := undefined_name_in(annotation):
+        raise NotJsonError(f"{problem} ({undefined_name}): {UNRESOLVED_FIX}")
     try:
         declared_by(annotation).adapter  # noqa: B018
     except PydanticUserError as error:
         reason = error.message.partition(". ")[0].rstrip(".")
         raise NotJsonError(
-            f"the result of {getattr(function, '__name__', function)} could not be read ({reason}): change the "
-            "annotation, or add a pydantic serializer and validator with Annotated"
+            f"{problem} ({reason}): change the annotation, or add a pydantic serializer and validator with Annotated"
         ) from None
     signature.has_readable_result = chapter_rules.get() is CURRENT_RULES
 

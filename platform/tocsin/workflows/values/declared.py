@@ -146,6 +146,17 @@ def declared_by(annotation: Any) -> Declared:
         return Declared(annotation)
 
 
+def undefined_name_in(annotation: Any) -> str | None:
+    """Return the error for a name that a field or an alias in an annotation uses, and that is not defined."""
+    try:
+        declared_by(annotation).adapter.rebuild()
+    except NameError as error:
+        return str(error).partition("\n")[0]  # pydantic appends a link
+    except Exception:  # a class that pydantic cannot read is reported where a value is read
+        return None
+    return None
+
+
 @lru_cache(MAX_CACHED)
 def _cached(annotation: Any, *_cache_keys: object) -> Declared:
     return Declared(annotation)

@@ -54,8 +54,12 @@ BEGIN
         w.is_current := is_live AND EXISTS (
             SELECT FROM workflow_jobs WHERE partition_id = part AND job_id = job AND sort = 'started');
     END IF;
+    -- A redrive executes the present function of a declared job, but the original one of a started workflow.
     INSERT INTO workflows SELECT w.* ON CONFLICT (partition_id, job_id, scheduled_at)
-    DO UPDATE SET lineage = excluded.lineage, is_current = excluded.is_current;
+    DO UPDATE SET lineage = excluded.lineage, is_current = excluded.is_current, function = CASE
+        WHEN own IS NULL AND NOT EXISTS (
+            SELECT FROM workflow_jobs j WHERE j.partition_id = part AND j.job_id = job AND j.sort <> 'job')
+        THEN excluded.function ELSE workflows.function END;
     IF own IS NULL AND w.is_current THEN
         UPDATE workflows SET is_current = false WHERE ctid = ANY(ARRAY(
             SELECT ctid FROM workflows WHERE job_id = job AND is_current AND path = '' AND scheduled_at <> at
