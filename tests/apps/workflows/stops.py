@@ -259,3 +259,62 @@ async def numbered_as_completed(tag: str) -> None:
     await asyncio.gather(*map(process, range(3)))
     if isinstance(errors[0], BaseException):
         raise errors[0]
+
+
+@activity
+def named_number(tag: str, name: str) -> str:
+    numbers = Ledger(f"{tag}-numbers")
+    numbers.add(name)
+    return f"number{len(numbers.lines())}"
+
+
+@durable
+async def overtaken(tag: str) -> None:
+    """Number two items, of which the second takes the permit of a failed call and overtakes the first."""
+    permits = asyncio.Semaphore(2)
+
+    async def fail_early() -> None:
+        async with permits:
+            await check(tag, 0)
+
+    async def process(item: int) -> None:
+        async with permits:
+            await await_receipts(tag, 2 - item)
+            await send(tag, [f"item{item}", await named_number(tag, str(workflow.uuid4()))])
+
+    error, *_ = await asyncio.gather(fail_early(), process(1), process(2), return_exceptions=True)
+    if error:
+        raise error
+
+
+@activity
+def note_check(tag: str) -> None:
+    Ledger(tag).add("checked")
+
+
+@durable
+async def reversed_checks(tag: str) -> dict[str, str]:
+    """Check three items, of which the first ends last, and then send these and two others with random IDs."""
+
+    async def check_in_turn(item: int) -> None:
+        await check(tag, item)
+        if item == 0:
+            await await_receipts(f"{tag}-checked", 1)
+        elif item == 2:
+            await note_check(f"{tag}-checked")
+
+    async def send_with_id(item: int) -> None:
+        identifier = workflow.uuid4().hex
+        await send(tag, [str(item), identifier])
+        sent[str(item)] = identifier.upper()  # a form that tocsin cannot replace in the result
+
+    sent: dict[str, str] = {}
+    errors = await asyncio.gather(*map(check_in_turn, range(3)), return_exceptions=True)
+    for item in (item for item, error in enumerate(errors) if not error):
+        await send_with_id(item)
+    for item in (3, 5):
+        await check(tag, item)
+        await send_with_id(item)
+    if any(errors):
+        raise ExceptionGroup("items have failed", [error for error in errors if error])
+    return sent

@@ -261,3 +261,19 @@ def test_reused_calls_end_in_their_original_order(incidents):
     fail(incidents, "order", "numbered_as_completed")
     assert repair(incidents, "order") is None
     assert incidents.ledger("order").lines() == ["item2,number1", "item1,number2", "item0,number3"]
+
+
+def test_item_that_draws_the_uuid_of_another_one_keeps_its_own_call(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "overtaken")
+    assert repair(incidents, "order") is None
+    assert incidents.ledger("order").lines() == ["item2,number1", "item1,number2"]
+
+
+def test_finished_item_keeps_its_uuid_in_whatever_order_the_new_calls_end(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "reversed_checks")
+    sent = repair(incidents, "order")
+    assert isinstance(sent, dict), sent
+    expected = [f"{item},{identifier.lower()}" for item, identifier in sent.items()]
+    assert sorted(incidents.ledger("order").lines()) == expected

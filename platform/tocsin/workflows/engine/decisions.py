@@ -706,9 +706,9 @@ class Decisions(ABC):
             and event.kind in ENDS_OF_REQUESTS.values()
             and event.seq in self._pending
         ):
-            request = self._pending[event.seq].request.data
-            key = request.get("origin") or request.get("runId") or own_run_id(self.own_run_id, event.seq)
-            return replace(event, data=event.data | {"seed": key})
+            # Counted, so that code after concurrent calls draws the numbers of its rehearsal, whichever ends last.
+            seed = f"{self.own_run_id}/{self._numbers.seed_count}"
+            return replace(event, data=event.data | {"seed": seed})
         return event
 
     def patched(self, change: str, *, is_deprecated: bool = False) -> bool:

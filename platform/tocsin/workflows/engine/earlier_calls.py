@@ -141,12 +141,15 @@ class EarlierCalls:
 
         The request has its time in `at`, and its block in `cleanup`.
         """
-        equal_calls = self._by_signature.get(call_signature(kind, request)) or chain(
+        predecessor = self.just_ended if self.just_ended in self._predecessors else None
+        equal_calls = self._by_signature.get(call_signature(kind, request), ())
+        similar_calls = chain(
             self._with_other_fields(kind, request), self._with_other_readings(kind, request)
         )
-        predecessor = self.just_ended if self.just_ended in self._predecessors else None
+        # Items that overtake each other draw each other's UUIDs, so an equal call may be that of another item.
+        candidates = equal_calls if equal_calls and predecessor is None else chain(equal_calls, similar_calls)
         first = None
-        for call in equal_calls:
+        for call in candidates:
             has_same_input = (step is not None and call.get("step") == step) or (
                 predecessor is not None and call.get("follows") == predecessor
             )

@@ -20,6 +20,7 @@ class RandomNumbers:
         self._seed = seed
         self._generator: random.Random | None = None
         self._main_state: tuple[Any, ...] | None = None  # while the code draws from another sequence
+        self.seed_count = 0  # other sequences that have begun
         self.substitutes: list[Mapping[str, str]] = []  # the `uuids` of each repair
 
     @property
@@ -42,6 +43,7 @@ class RandomNumbers:
             self.generator.setstate(self._main_state)
             self._main_state = None
         if seed is not None:
+            self.seed_count += 1
             self._main_state = self.generator.getstate()
             self.generator.seed(f"{self._seed}/{seed}")
 
