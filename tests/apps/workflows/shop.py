@@ -126,6 +126,7 @@ def _tell(what: str) -> None:
 async def endless() -> None:
     """Wait until cancelled."""
     try:
+        print("endless_begun", flush=True)
         await asyncio.sleep(3600)
     finally:
         _tell("stopped")

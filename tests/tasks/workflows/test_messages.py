@@ -122,9 +122,9 @@ def test_activity_continues_from_its_heartbeat_details(shop: Shop) -> None:
 
 @pytest.mark.slow
 def test_cancelled_workflow_stops_its_activity_and_cleans_up(shop: Shop) -> None:
-    shop.worker()
+    worker = shop.worker()
     run = _start(shop, "cleans_up", id="c")
-    shop.platform.wait(lambda: _own_runs(shop, "running"))
+    worker.wait_for_line("endless_begun")
     assert _post(shop, "c/cancel", reason="enough").status_code == 202
     ended = shop.platform.wait_for_end(run["runId"])
     assert (ended["status"], ended["error"]) == ("cancelled", "cancelled on request: enough")
@@ -141,9 +141,9 @@ def _own_runs(shop: Shop, status: str) -> int:
 
 @pytest.mark.slow
 def test_terminating_a_workflow_cancels_its_activities(shop: Shop) -> None:
-    shop.worker()
+    worker = shop.worker()
     run = _start(shop, "cleans_up", id="t")
-    shop.platform.wait(lambda: _own_runs(shop, "running"))
+    worker.wait_for_line("endless_begun")
     assert _post(shop, "t/terminate", reason="at once").status_code == 202
     assert shop.platform.wait_for_end(run["runId"])["status"] == "cancelled"
     shop.platform.wait(lambda: _own_runs(shop, "cancelled"))

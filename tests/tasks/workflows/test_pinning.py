@@ -186,7 +186,9 @@ def test_check_groups_misfits_and_moves_the_others_off_a_release_without_workers
 def test_rollback_takes_back_the_starts_of_a_release_whose_workers_are_gone(releases: Deployments) -> None:
     releases.deploy("1", activate=False)
     assert releases.deploy("2").terminate() == 0
-    releases.platform.wait(lambda: [releases.releases()[code]["workers"] for code in "12"] == [1, 0])
+    releases.platform.wait(
+        lambda: releases.releases()["1"]["workers"] and not releases.releases()["2"]["workers"]
+    )
     run = releases.begin("order", "a")
     releases.platform.wait(lambda: releases.count("release = 'shop-1.2' AND status = 'queued'"))
     assert "release shop-1.2 is current and has no worker, so new workflows wait" in releases.findings()
