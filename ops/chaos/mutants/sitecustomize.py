@@ -11,7 +11,7 @@ import sys
 from collections.abc import Collection
 from types import ModuleType
 
-SHARE = 100  # one run in SHARE is dropped; the workload has about a thousand
+SHARE = 20  # one run in SHARE is dropped; the workload has only a few hundred
 _TOCSIN = ("beatshard", "tocsin_tasks", "tocsin_cli")
 
 
