@@ -4,8 +4,8 @@ The code is read, not run: each name that a function uses is resolved in the fun
 functions of the team are read too, up to DEPTH levels deep. Activities are skipped, since they may do anything. Code
 that is safe although the check reports it can be listed in `@workflow(trusted=["shop.prices"])`.
 
-The check performs the lazy imports that workflow code uses. Workers rely on this: it registers the activities that
-a restarted worker must execute before any workflow has used their names.
+The check performs the lazy imports that workflow code uses. Workers rely on this for the activities of installed
+packages, which `loading` leaves lazy.
 
 Weakness: a call through a variable, an attribute of an object or a decorator is not detected. Replays find it, with
 its position, on workers and in every test (`tocsin.workflows.testing`).
@@ -16,7 +16,6 @@ from __future__ import annotations
 import ast
 import builtins
 import inspect
-import sys
 import textwrap
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from tocsin.errors import TocsinError
 from tocsin.workflows.definitions import Activity, Workflow, activities, workflows
 from tocsin.workflows.event_loop.loop import patch_asyncio
 from tocsin.workflows.team_code import syntax_rules
+from tocsin.workflows.team_code.loading import is_library
 from tocsin.workflows.values.declared import undefined_name_in
 from tocsin.workflows.values.signatures import UNRESOLVED_FIX, signature_of
 
@@ -287,8 +287,5 @@ def _fix(name: str) -> str | None:
 
 def _is_team_code(function: Callable[..., Any]) -> bool:
     """Return whether the team wrote the function: it belongs neither to Python, nor to a package, nor to tocsin."""
-    top = (function.__module__ or "").split(".")[0]
-    if top in sys.stdlib_module_names or top == "tocsin":
-        return False
-    source = getattr(getattr(function, "__code__", None), "co_filename", "")
-    return "site-packages" not in source and "dist-packages" not in source
+    package = (function.__module__ or "").partition(".")[0]
+    return not is_library(package, getattr(getattr(function, "__code__", None), "co_filename", ""))

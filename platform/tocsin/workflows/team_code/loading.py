@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import reduce
 from importlib import import_module
 from importlib.util import find_spec
 
@@ -18,6 +20,7 @@ DJANGO_SETTINGS = "DJANGO_SETTINGS_MODULE"
 
 def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> None:
     """Import modules. Raises InvalidError, whose cause is the error of a module or of Django."""
+    names = list(names)
     loggers = [logger for logger in logging.root.manager.loggerDict.values() if _is_enabled(logger)]
     if setting == "TOCSIN_WORKFLOWS":
         patch_asyncio()  # first, for modules that keep its functions in other places than their variables
@@ -39,6 +42,8 @@ def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> N
     # A module may prepare the path of the settings, and then set up Django itself.
     if django_error and not uses_django():
         raise django_error
+    if setting == "TOCSIN_WORKFLOWS":
+        _perform_lazy_imports({name.partition(".")[0] for name in names})
     for logger in loggers:  # by default, a configuration such as Django's LOGGING disables existing loggers
         logger.disabled = False  # type: ignore[union-attr]
     if uses_django():
@@ -48,6 +53,34 @@ def import_modules(names: Iterable[str], setting: str = "TOCSIN_WORKFLOWS") -> N
 def uses_django() -> bool:
     """Return whether Django is set up in this process."""
     return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
+
+
+def is_library(package: str, path: str) -> bool:
+    """Return whether a top-level package at this path belongs to Python or to tocsin, or is installed."""
+    if package in sys.stdlib_module_names or package == "tocsin":
+        return True
+    return "site-packages" in path or "dist-packages" in path
+
+
+def _perform_lazy_imports(listed_packages: Collection[str]) -> None:
+    """Import the team's modules that are only lazily imported: a restarted worker must know their activities."""
+    visited: set[str] = set()
+    while pending := sorted(sys.lazy_modules - visited):
+        visited.update(pending)
+        for name in pending:
+            package, *attributes = name.split(".")
+            # A module that fails here fails again where the code uses it, and that error is reported.
+            with suppress(Exception, SystemExit):
+                if package in listed_packages or _is_team_package(package):
+                    # Importing `shop.pay` directly would replace the package's lazy name `pay` with the module.
+                    reduce(getattr, attributes, import_module(package))
+
+
+def _is_team_package(package: str) -> bool:
+    spec = find_spec(package)
+    if spec is None:
+        return False
+    return not is_library(package, spec.origin or next(iter(spec.submodule_search_locations or ()), ""))
 
 
 def _is_enabled(logger: object) -> bool:
