@@ -12,6 +12,7 @@ from decimal import Decimal
 from itertools import pairwise
 from uuid import UUID
 
+import celery.result
 import redis
 from celery import Celery, Task, chain, chord, group, signals
 from celery.exceptions import Ignore, Reject
@@ -424,6 +425,9 @@ if "CANVAS_REDIS" in os.environ:
     )
     if start_method := os.environ.get("CANVAS_START_METHOD"):
         app.conf.update(worker_pool_start_method=start_method, worker_proc_alive_timeout=240)
+    if "CANVAS_ALLOWS_JOINS" in os.environ:
+        # Celery's threads share the flag of `allow_join_result`, so one chord's end can fail the join of another.
+        celery.result.assert_will_not_block = lambda: None
     if "CANVAS_NO_MONITORS" not in os.environ:
         monitors.switch_on()
     app.set_default()

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 POOLS = {
     "forked": ("-c 3", {}),
     "spawned": ("-c 2", {"CANVAS_START_METHOD": "spawn"}),
-    "threads": ("-c 3 -P threads", {}),
+    "threads": ("-c 3 -P threads", {"CANVAS_ALLOWS_JOINS": "1"}),
     "gevent": ("-c 10 -P gevent", {}),
 }
 
