@@ -184,6 +184,7 @@ class Model:
             if is_stricter and run.state == "queued" and run.last.started == NEVER and not run.last.is_cancelled:
                 run.counted = job.overlap != "allow"
                 run.withdraw("overlap" if run.counted else "due", self.now)
+                self.permit = None if self.permit is run else self.permit
                 continue
             if before[1] != (job.pool, job.kind) and run.state == "queued":
                 run.last.state, run.recalled = "recalled", self.now

@@ -602,6 +602,20 @@ def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: D
     assert sequence.model.jobs["a"].gap(2 * reference.DAY) == "missed"
 
 
+@pytest.mark.slow
+def test_queued_run_frees_its_permit_when_an_overlap_policy_replaces_the_limit(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    steps = [
+        sequence.worker_comes_or_goes,
+        partial(sequence.edit_concurrency, "a", "limit", "patch"),
+        sequence.advance,
+        partial(sequence.edit_concurrency, "b", "limit", "patch"),
+        partial(sequence.edit_concurrency, "a", "queue_one", "patch"),
+    ]
+    follow(sequence, steps)
+    assert tocsin.statuses("a") == tocsin.statuses("b") == ["queued"]
+
+
 def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:
     steps = sum((check(tocsin, search_seed + offset, 25) for offset in range(4)), Counter())
     # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
