@@ -34,6 +34,8 @@ app.conf.beat_schedule = {
     for number, kind in enumerate(KINDS)
 }
 SENDING["timeoutSec"] = int(os.environ["GENERATED_TIMEOUT"])
+# The judge requires every time, and a loaded machine may need over a minute for the backlog of a restart.
+SENDING["catchUp"] = {"mode": "latest", "windowSec": 3600}
 
 
 class Singleton(Task):
