@@ -33,7 +33,7 @@ class Execution:
 
     def __init__(self, begin):
         self.begin, self.state, self.reason, self.attempts, self.waits = begin, "due", None, 0, []
-        self.sent = self.started = self.ended = self.held = NEVER
+        self.sent = self.started = self.ended = self.held = self.left_queue = NEVER
         self.is_cancelled = self.is_dismissed = self.is_notified = False
 
 
@@ -53,6 +53,9 @@ class Run:
     def is_stoppable(self):  # by a pause or a deletion
         is_automatic = self.origin == "backfill" or (self.fired and len(self.all) == 1)
         return is_automatic and self.last.started == NEVER and self.state not in ENDED
+
+    def admitted(self):  # by the overlap policy
+        return max([self.created, *(until for cause, until in self.first.waits if cause in ("overlap", "paused"))])
 
     def turn(self):  # under a limit, a redriven workflow is a new request
         is_new = self.kind == "workflow" and len(self.all) > 1 and self.origin != "backfill"
@@ -109,6 +112,13 @@ class Job:
         runs = [run for time, run in sorted(self.runs.items()) if at - LOOK_BACK <= time < at and run.first]
         return [run for run in runs if run.first.started != NEVER][-1:] if self.overlap == "skip" and not self.after else []
 
+    def late_starts(self, at):
+        """Return when the late ones among the last two scheduled runs before this time began, or ended in the queue."""
+        runs = [run for time, run in sorted(self.runs.items())
+                if at - LOOK_BACK <= time < at and run.first and run.first.left_queue != NEVER]
+        return [run.first.left_queue for run in (runs[-2:] if self.overlap == "skip" and not self.after else ())
+                if run.first.left_queue - run.admitted() > MAX_PAUSE and run.first.left_queue - run.first.begin > self.window]
+
     def skip_overlapped(self, released, now):
         """Skip the waiting runs that would have overlapped without the delay, and those that catch-up drops."""
         times = [run.at for run in released if run.fired]
@@ -117,15 +127,12 @@ class Job:
                    and times[0] <= run.at < other.at + min(other.first.ended, now) - other.first.started]
         for run in skipped:
             run.last.state, run.last.reason, run.last.ended = "skipped", "overlap", now
-        for other in self.previous(times[0]) if times else ():
-            start = other.first
-            admitted = max([other.created, *(until for cause, until in start.waits if cause in ("overlap", "paused"))])
-            if start.started - admitted > MAX_PAUSE and start.started - start.begin > self.window:
-                missed = [run for run in self.counted("overlap") if run.fired and not run.is_requested
-                          and run.last.held == NEVER and times[0] <= run.at < start.started]
-                for run in {"all": [], "latest": missed[:-1], "none": missed}[self.catch_up]:
-                    run.last.state, run.last.reason, run.last.ended = "skipped", "missed", now
-                    skipped.append(run)
+        if times and (late_starts := self.late_starts(times[0])):
+            missed = [run for run in self.counted("overlap") if run.fired and not run.is_requested
+                      and run.last.held == NEVER and times[0] <= run.at < max(late_starts)]
+            for run in {"all": [], "latest": missed[:-1], "none": missed}[self.catch_up]:
+                run.last.state, run.last.reason, run.last.ended = "skipped", "missed", now
+                skipped.append(run)
         return skipped
 
     def is_in_backlog(self, at, fresh):
@@ -270,6 +277,8 @@ class Model:
             self.end(run, "cancelled", "cancelled")
 
     def end(self, run, state, reason=None):
+        if run.state == "queued":
+            run.last.left_queue = min(run.last.left_queue, self.now)
         run.last.state, run.last.reason, run.last.ended = state, reason, self.now
         run.job.release_next(self.now)
 
@@ -449,6 +458,7 @@ class Model:
                 continue
             run.last.waits += [("late_worker", self.now)] if run.last.started == NEVER else []
             run.last.state, run.last.started = "running", min(run.last.started, self.now)
+            run.last.left_queue = run.last.started
             run.last.attempts += 1
             run.last.may_retry = run.last.attempts < run.job.max_attempts
             self.calls.append((run.job.name, run.at, {name: output for name, (_, output, _) in run.inputs.items()}))

@@ -616,6 +616,19 @@ def test_queued_run_frees_its_permit_when_an_overlap_policy_replaces_the_limit(t
     assert tocsin.statuses("a") == tocsin.statuses("b") == ["queued"]
 
 
+@pytest.mark.slow
+def test_catch_up_decides_about_the_times_behind_a_cancelled_late_run(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    steps = [
+        sequence.worker_comes_or_goes,
+        partial(sequence.edit_concurrency, "a", "skip", "patch"),
+        *[sequence.advance] * 3,
+        partial(sequence.cancel, 0, in_batch=False),
+    ]
+    follow(sequence, steps)
+    assert tocsin.statuses("a") == ["cancelled", "skipped", "skipped"]
+
+
 def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:
     steps = sum((check(tocsin, search_seed + offset, 25) for offset in range(4)), Counter())
     # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
