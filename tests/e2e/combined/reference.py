@@ -93,6 +93,19 @@ class Job:
     def next_due(self, now):  # in a list
         return [at for at in self.pending(now)[:1] if self.due(at) <= now]
 
+    def missed(self, at, now):
+        """Return the times from this one on that catch-up drops as one gap."""
+        certain = now - self.jitter  # every job with this jitter has to fire the times up to here
+        late = [time for time in self.calendar.times if at <= time <= certain] if certain - at > self.window else []
+        dropped = {"all": [], "latest": late[:-1], "none": late}[self.catch_up]
+        return [time for time in dropped if not any(at < closed < time for closed in self.calendar.moved)]
+
+    def is_decided_with(self, excluded, later, now):
+        """Return whether a node handles a due time in the same round as the excluded one before it."""
+        if later not in self.calendar.times:
+            return later // DAY == excluded // DAY
+        return self.overlap != "cancel_running" and later <= now - self.jitter and not self.missed(later, now)
+
     def gap(self, at):
         """Return the reason of a time's gap. A gap is a range, so it also covers times of a later schedule."""
         first = max([-NEVER, *(time for time in self.gaps if time <= at)])
@@ -385,16 +398,12 @@ class Model:
         for run in (run for run in due if run.last.started == NEVER and vars(run).pop("recalled", None) != self.now):
             run.last.waits += [("overlap", run.released)] * (run.released is not None) + [("late_node", self.now)]
         fresh = []
-        certain = self.now - job.jitter  # every job with this jitter has to fire the times up to here
         for at in (pending := job.next_due(self.now)):
-            times = [time for time in job.calendar.times if job.cursor < time <= self.now]
-            missed = [time for time in times if time <= certain] if certain - at > job.window else []
-            missed = {"all": [], "latest": missed[:-1], "none": missed}[job.catch_up]
-            missed = [time for time in missed if not any(at < closed < time for closed in job.calendar.moved)]
             job.cursor = at
-            if at not in times:
+            if at not in job.calendar.times:
                 job.gaps[at] = "excluded", self.now, job.closed_before.get(at, job.calendar)
-            elif missed:
+                pending += [later for later in job.next_due(self.now) if job.is_decided_with(at, later, self.now)]
+            elif missed := job.missed(at, self.now):
                 job.gaps |= dict.fromkeys(missed, ("missed", self.now, None))
                 job.cursor = missed[-1]
                 self.report(job, "missed", missed[-1], missed[-1])

@@ -629,6 +629,21 @@ def test_catch_up_decides_about_the_times_behind_a_cancelled_late_run(tocsin: De
     assert tocsin.statuses("a") == ["cancelled", "skipped", "skipped"]
 
 
+@pytest.mark.slow
+def test_time_behind_an_excluded_day_precedes_a_redrive_after_maintenance(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    steps = [
+        partial(sequence.edit_concurrency, "a", "skip", "patch"),
+        partial(sequence.edit_schedule, "a", Calendar((0,), 1, (2,), None), "patch"),
+        *[sequence.advance] * 4,
+        sequence.maintenance,
+        partial(sequence.repair, 0, 1, "hang", "redrive"),
+        partial(sequence.outage, 5),
+    ]
+    follow(sequence, steps)
+    assert tocsin.statuses("a") == ["waiting", "running"]
+
+
 def test_hundred_sequences_agree_with_the_model(tocsin: Deployment, search_seed: int) -> None:
     steps = sum((check(tocsin, search_seed + offset, 25) for offset in range(4)), Counter())
     # A hundred sequences may lack the rarest operation, the reset of a failed workflow.
