@@ -34,6 +34,7 @@ STABLE_REFERENCES = (
 )
 REFERENCES = (*STABLE_REFERENCES, "counter", "previous_result", "second", "side_effect")
 NUMBERS = ("number", "named_number")  # results of a call whose arguments name no item
+SHORT_UUID = "short_uuid"  # a random value that tocsin does not recognize in the arguments
 SUMMARIES = ("none", "fixed", "successes", "chain", "finally")
 
 
@@ -56,7 +57,8 @@ class Batch:
 
     @property
     def may_change_arguments(self) -> bool:
-        return self.reference not in STABLE_REFERENCES + NUMBERS or self.summary not in ("none", "fixed")
+        is_stable = self.reference in (*STABLE_REFERENCES, *NUMBERS, SHORT_UUID)
+        return not is_stable or self.summary not in ("none", "fixed")
 
     @property
     def work(self) -> set[str]:
@@ -97,6 +99,17 @@ def add_numbers(batches: list[dict[str, Any]], chance: random.Random) -> None:
     for batch in batches:
         if chance.random() < 0.25 and batch["reference"] != "uuid" and batch["shape"] != "two_phases":
             batch["reference"] = chance.choice(NUMBERS)
+
+
+def shorten_uuids(batches: list[dict[str, Any]], chance: random.Random) -> None:
+    """Let some batches pay with a part of a UUID. After a common first phase, such a repair stops as well."""
+    for batch in batches:
+        if (
+            chance.random() < 0.25
+            and batch["reference"] in STABLE_REFERENCES
+            and batch["shape"] != "two_phases"
+        ):
+            batch["reference"] = SHORT_UUID
 
 
 def _text(reference: Any) -> str:
@@ -240,6 +253,7 @@ class _Execution:
             "previous_result": lambda: self._previous_result,
             "uuid": lambda: f"uuid-{workflow.uuid4()}",
             "hex": lambda: f"uuid-{workflow.uuid4().hex}",
+            SHORT_UUID: lambda: f"uuid-{workflow.uuid4().hex[:12]}",
             "batch_uuid": lambda: f"batch-{self._batch_id}",
             "second": lambda: workflow.now().strftime("%H%M%S"),
             "side_effect": lambda: workflow.side_effect(random.SystemRandom().random),

@@ -318,3 +318,27 @@ async def reversed_checks(tag: str) -> dict[str, str]:
     if any(errors):
         raise ExceptionGroup("items have failed", [error for error in errors if error])
     return sent
+
+
+@durable
+async def overtaken_references(tag: str, form: str) -> dict[str, str]:
+    """Send three items with references that are not UUIDs. Item 2 takes the permit of item 0, and overtakes item 1."""
+    permits = asyncio.Semaphore(2)
+    draw = {
+        "number": lambda: str(workflow.random().randrange(10**9)),
+        "fraction": lambda: str(workflow.random().random()),
+        "short": lambda: workflow.uuid4().hex[:12],
+    }[form]
+    references = {"batch": draw()}
+
+    async def process(item: int) -> None:
+        async with permits:
+            await (await_receipts(tag, 2 - item) if item else check(tag, item))
+            references[str(item)] = draw()
+            await send(tag, [str(item), references["batch"], references[str(item)]])
+
+    error, *_ = await asyncio.gather(*map(process, range(3)), return_exceptions=True)
+    if error:
+        raise error
+    references["later"] = draw()
+    return references

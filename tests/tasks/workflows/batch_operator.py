@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from tests.support.command_line import tocsin
 from tests.support.workflows import Incidents
-from workflows.batch_programs import Batch, add_numbers, generate
+from workflows.batch_programs import Batch, add_numbers, generate, shorten_uuids
 
 MAX_RESETS = 3
 MODULE = "workflows.batch_programs"
@@ -40,6 +40,7 @@ class Operator:
         self.batches = generate(self._chance)
         self.ending = self._chance.choice(("group", "group", "first", "own"))
         add_numbers(self.batches, self._chance)
+        shorten_uuids(self.batches, random.Random(f"short {seed}"))
         self.ledger = incidents.ledger(self.tag)
         self.log: list[str] = []
         self.counts: Counter[str] = Counter()

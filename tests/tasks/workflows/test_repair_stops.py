@@ -277,3 +277,14 @@ def test_finished_item_keeps_its_uuid_in_whatever_order_the_new_calls_end(incide
     assert isinstance(sent, dict), sent
     expected = [f"{item},{identifier.lower()}" for item, identifier in sent.items()]
     assert sorted(incidents.ledger("order").lines()) == expected
+
+
+@pytest.mark.parametrize("form", ["number", "fraction", "short"])
+def test_item_that_has_overtaken_another_one_keeps_its_random_reference(incidents, form):
+    incidents.worker(**APP)
+    fail(incidents, "order", "overtaken_references", form)
+    references = repair(incidents, "order")
+    assert isinstance(references, dict), references
+    expected = [f"{item},{references['batch']},{references[item]}" for item in "210"]
+    assert incidents.ledger("order").lines() == expected
+    assert len(set(references.values())) == 5

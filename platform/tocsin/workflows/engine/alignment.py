@@ -10,6 +10,9 @@ the later items, so the repaired item would get what belongs to the next one:
 - A random UUID, if neither way gives all finished calls theirs. The first input of the repair then records `uuids`,
   the values that the code gets in place of those that it draws.
 
+Finished items can also draw in another order than before, for example because the repaired item keeps its semaphore.
+If the repair would therefore stop, a third way is tried: each input gets the numbers of the old run as a `redraw`.
+
 A rehearsal has invented results, so the real code may take another path. `repetitions` and `readings` then apply.
 """
 
@@ -27,7 +30,7 @@ ScriptData = Mapping[str, Any]
 
 
 def align(
-    script: ScriptData, rehearse: Callable[[ScriptData], Forecast]
+    script: ScriptData, run_id: str, rehearse: Callable[[ScriptData], Forecast]
 ) -> tuple[ScriptData, dict[str, str]]:
     """Return the script with `ownSeeds` and the order of its ambiguous calls, and the `uuids` of the repair."""
     if not any(map(may_have_effect, script["calls"])):
@@ -38,6 +41,9 @@ def align(
         best = min(
             (other, best) if _may_draw_after_failure(script) else (best, other), key=attrgetter("misses")
         )
+    if best.unreached_count and any("drawn" in call for call in script["calls"]):
+        redrawn = _with_order(_with_redraws(script, run_id), rehearse)
+        best = best if redrawn.unreached_count else redrawn
     return best.script, best.forecast.uuids
 
 
@@ -48,9 +54,14 @@ class _Rehearsed(NamedTuple):
     forecast: Forecast
 
     @property
+    def unreached_count(self) -> int:
+        """Number of executed calls that the code has not made again."""
+        return sum(map(may_have_effect, self.forecast.unreached.remaining()))
+
+    @property
     def misses(self) -> int:
         """Number of executed calls that the code has not made again, or has made with other UUIDs."""
-        return sum(map(may_have_effect, self.forecast.unreached.remaining())) + len(self.forecast.uuids)
+        return self.unreached_count + len(self.forecast.uuids)
 
 
 def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) -> _Rehearsed:
@@ -62,6 +73,22 @@ def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) 
         return _Rehearsed(script, forecast)
     script = {**script, "calls": calls}
     return _Rehearsed(script, rehearse(script))
+
+
+def _with_redraws(script: ScriptData, run_id: str) -> ScriptData:
+    """Return a script whose inputs after the failure have their old numbers. No other code can draw those again."""
+
+    def with_redraw(data: Mapping[str, Any], name: object) -> dict[str, Any]:
+        return {**data, "redraw": {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}}
+
+    steps = [
+        step | {"data": with_redraw(step["data"], step["number"])}
+        if step["number"] > script["firstCause"]
+        else step
+        for step in script["steps"]
+    ]
+    calls = [with_redraw(call, call["runId"]) if "drawn" in call else call for call in script["calls"]]
+    return {**script, "steps": steps, "calls": calls, "ownSeeds": True, "redraws": True}
 
 
 def _may_draw_after_failure(script: ScriptData) -> bool:

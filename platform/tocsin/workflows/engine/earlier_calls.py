@@ -5,7 +5,7 @@ same idempotency key. The `readings` in the arguments may differ.
 
 A call is the data of its request, and:
 - `kind`; `runId`: its idempotency key, or the run of a child; `at`: the time of its request,
-- `result` or `error`, `reason`, `details`, `repeatable`, `seed` and `order`: its outcome,
+- `result` or `error`, `reason`, `details`, `repeatable`, `seed`, `drawn`, `redraw` and `order`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `after`: the `runId` of the child that it reaches through a handle,
 - `follows`: the `runId` of a call that the code makes before it; see `alignment`,
@@ -33,7 +33,7 @@ from tocsin.workflows.history.events import Kind, without
 from tocsin.workflows.values.added_fields import RecordClasses
 
 Call = dict[str, Any]
-OUTCOME = ("result", "error", "reason", "details", "type", "repeatable", "seed", "order")
+OUTCOME = ("result", "error", "reason", "details", "type", "repeatable", "seed", "drawn", "redraw", "order")
 # Values of `mayRepeat`: the operator has named the function, or has asked for the failed calls.
 ALWAYS = "always"
 IF_REPEATABLE = "if_repeatable"

@@ -365,13 +365,19 @@ class Execution(Decisions):
             self._new_uuids = {}
         elif "uuids" in event.data:  # an input that is passed again
             event = replace(event, data=without(event.data, "uuids"))
+        if "drawn" in event.data:  # an input that is passed again
+            event = replace(event, data=without(event.data, "drawn"))
         if not self._answers.is_repair:
+            if event.kind in MESSAGES and "redraw" in event.data:  # a reset delivers it again
+                event = replace(event, data=without(event.data, "redraw"))
             self.mailbox.mark_signals(event)
             if event.kind is Kind.RESET and "calls" not in event.data and self.rules.reseeds_at_reset:
                 event = replace(event, data=event.data | {"seed": self.own_run_id})
         self._count(event)
         self._apply(event)
         self._resolve_doubts()
+        if (drawn := self._numbers.drawn) and self.rules.records_draws and event.kind not in _OPENINGS:
+            event = replace(event, data=event.data | {"drawn": drawn})
         return [event, *self._take_decided()]
 
     def _pass_outcomes(self) -> list[Event]:
@@ -431,7 +437,9 @@ class Execution(Decisions):
 
         The remaining messages of the script and those of the `inbox` are passed before the event number `precedes`.
         """
-        script, self._new_uuids = align(script, lambda script: self._rehearse_repair(script, reset))
+        script, self._new_uuids = align(
+            script, self.own_run_id, lambda script: self._rehearse_repair(script, reset)
+        )
         return self._repair(Script, LIVE, script, reset, inbox, precedes)
 
     def _repair(
@@ -478,6 +486,7 @@ class Execution(Decisions):
         timers = self._timers.restarted(reset.at, progress.new_timers, limits=script["hasEnded"])
         reset = replace(reset, data=reset.data | {"calls": calls, "timers": timers})
         reset.data.update({"ownSeeds": True} if script.get("ownSeeds") else {})
+        reset.data.update({"seed": self.own_run_id} if script.get("redraws") else {})
         return [*events, *self._step(reset), *self._pass_outcomes()]
 
     def _resolve_doubts(self) -> None:
@@ -643,6 +652,7 @@ class Execution(Decisions):
         self.loop.causes.step += 1
         self.is_large, self._input_number = "long" in event.data, self.events
         self.earlier_calls.just_ended = None
+        self._numbers.begin_step()
         backlog = self.loop.backlog
         match event.kind:
             case Kind.STARTED | Kind.CONTINUED:
@@ -667,6 +677,8 @@ class Execution(Decisions):
                 self._cancel_next = event.data.get("reason") or "cancelled on request"
             case Kind.RESET:
                 self._reset(event.data)
+        if "redraw" in event.data:
+            self._numbers.redraw(**event.data["redraw"])
         if "uuids" in event.data:
             self._numbers.substitutes.append(event.data["uuids"])
         self._jumps, self._seq_before_step, self._checks = event.data.get("jumps", []), self._seq, 0

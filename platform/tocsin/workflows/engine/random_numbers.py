@@ -1,16 +1,49 @@
 """Random numbers of one chapter of a workflow, which are the same in each replay. Pure.
 
 All code draws from one sequence. In a repair, the end of a call can have a `seed`: the code then draws from another
-sequence until the next call ends, and leaves the numbers of the first one to the finished work. See `alignment`.
+sequence until the next call ends, and leaves the numbers of the first one to the finished work. After an input with a
+`redraw`, the code gets the numbers that it has `drawn` after that input in the old run. See `alignment`.
 """
 
 from __future__ import annotations
 
 import random
 import uuid
-from collections.abc import Iterator, Mapping
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from copy import copy
 from typing import Any
+
+MAX_RECORDED_BITS = (
+    4096  # of one step, or 32 UUIDs; a step that draws more, as in a large shuffle, records nothing
+)
+_FRACTION_BITS = 53  # of a number that `random()` returns
+
+
+class _Generator(random.Random):
+    """Generator that notes its draws as `bits:value`, and repeats given ones. All methods use the two below."""
+
+    def __init__(self, seed: str | None = None) -> None:
+        super().__init__(seed)
+        self.bit_count = 0  # of this step's draws
+        self.draws: list[str] = []
+        self.repeated_draws: deque[str] = deque()
+
+    def random(self) -> float:
+        scale: int = 2**_FRACTION_BITS
+        return self._draw(_FRACTION_BITS, int(super().random() * scale)) / scale
+
+    def getrandbits(self, bits: int, /) -> int:
+        return self._draw(bits, super().getrandbits(bits))
+
+    def _draw(self, bits: int, value: int) -> int:
+        if self.repeated_draws and self.repeated_draws[0].startswith(f"{bits}:"):
+            value = int(self.repeated_draws.popleft().partition(":")[2], 16)
+        self.bit_count += max(bits, 32)  # so that small numbers are limited too
+        if self.bit_count <= MAX_RECORDED_BITS:
+            self.draws.append(f"{bits}:{value:x}")
+        return value
 
 
 class RandomNumbers:
@@ -18,17 +51,36 @@ class RandomNumbers:
 
     def __init__(self, seed: str) -> None:
         self._seed = seed
-        self._generator: random.Random | None = None
+        self._generator: _Generator | None = None
         self._main_state: tuple[Any, ...] | None = None  # while the code draws from another sequence
         self.seed_count = 0  # other sequences that have begun
         self.substitutes: list[Mapping[str, str]] = []  # the `uuids` of each repair
 
     @property
-    def generator(self) -> random.Random:
+    def generator(self) -> _Generator:
         """Generator for the code, which is created when it is first needed."""
         if self._generator is None:
-            self._generator = random.Random(self._seed)
+            self._generator = _Generator(self._seed)
         return self._generator
+
+    @property
+    def drawn(self) -> list[str]:
+        """Numbers that the code has drawn in this step; empty if they are too many."""
+        generator = self._generator
+        return list(generator.draws) if generator and generator.bit_count <= MAX_RECORDED_BITS else []
+
+    def begin_step(self) -> None:
+        """Forget the draws of the previous step."""
+        if self._generator is not None:
+            self._generator.bit_count = 0
+            self._generator.draws.clear()
+            self._generator.repeated_draws.clear()
+
+    def redraw(self, seed: str, numbers: Iterable[str]) -> None:
+        """Give this step the numbers of an earlier one, and all further code those of a new sequence."""
+        self._main_state = None
+        self.generator.seed(f"{self._seed}/{seed}")
+        self.generator.repeated_draws.extend(numbers)
 
     def uuid4(self) -> uuid.UUID:
         """Return the next UUID."""
@@ -55,7 +107,9 @@ class RandomNumbers:
     @contextmanager
     def restored(self) -> Iterator[None]:
         """Undo the draws of the code inside."""
-        state = self._generator.getstate() if self._generator else None
+        generator = self._generator
+        state = generator.getstate() if generator else None
+        attributes = {name: copy(value) for name, value in vars(generator).items()} if generator else {}
         try:
             yield
         finally:
@@ -63,3 +117,4 @@ class RandomNumbers:
                 self._generator = None
             else:
                 self.generator.setstate(state)
+                vars(self.generator).update(attributes)

@@ -22,6 +22,8 @@ class Input(TypedDict, total=False):
     jumps: list[Json]  # in a repair; see `Decisions._jump`
     long: bool  # its chapter has WARN_BYTES
     uuids: dict[str, str]  # at the start of a repair; see `alignment`
+    drawn: list[str]  # random numbers that the code has drawn after it
+    redraw: Json  # in a repair, its `numbers` of the old run and a `seed` for further ones; see `alignment`
 
 
 class Decision(TypedDict, total=False):
