@@ -321,24 +321,71 @@ async def reversed_checks(tag: str) -> dict[str, str]:
 
 
 @durable
-async def overtaken_references(tag: str, form: str) -> dict[str, str]:
-    """Send three items with references that are not UUIDs. Item 2 takes the permit of item 0, and overtakes item 1."""
+async def overtaken_references(tag: str, form: str, pause: float) -> dict[str, str]:
+    """Send three items with random references. Item 2 takes the permit of item 0, and overtakes item 1."""
     permits = asyncio.Semaphore(2)
     draw = {
         "number": lambda: str(workflow.random().randrange(10**9)),
         "fraction": lambda: str(workflow.random().random()),
         "short": lambda: workflow.uuid4().hex[:12],
+        "uuid": lambda: str(workflow.uuid4()),
     }[form]
     references = {"batch": draw()}
+    errors = []
+
+    async def process(item: int) -> None:
+        async with permits:
+            try:
+                await (await_receipts(tag, 2 - item) if item else check(tag, item))
+            except ActivityError as error:
+                errors.append(error)
+                await note_check(f"{tag}-reported")  # a finished call that no repair makes again
+                return
+            await asyncio.sleep(pause)
+            references[str(item)] = draw()
+            await send(tag, [str(item), references["batch"], references[str(item)]])
+
+    await asyncio.gather(*map(process, range(3)))
+    if errors:
+        raise errors[0]
+    references["later"] = draw()
+    return {name: reference.upper() for name, reference in references.items()}  # which tocsin cannot replace
+
+
+@durable
+async def overtaken_vouchers(tag: str) -> dict[str, str]:
+    """As `overtaken_references`, but nothing in a call names its item."""
+    permits = asyncio.Semaphore(2)
+    codes = {}
 
     async def process(item: int) -> None:
         async with permits:
             await (await_receipts(tag, 2 - item) if item else check(tag, item))
-            references[str(item)] = draw()
-            await send(tag, [str(item), references["batch"], references[str(item)]])
+            codes[str(item)] = workflow.uuid4().hex[:12]
+            await send(tag, [codes[str(item)]])
 
     error, *_ = await asyncio.gather(*map(process, range(3)), return_exceptions=True)
     if error:
         raise error
-    references["later"] = draw()
+    return codes
+
+
+@durable
+async def corrected_draws(tag: str, chapters: int) -> dict[str, str]:
+    """Send two items. The code of item 0 raises where its correction draws a number."""
+    if chapters > 1:
+        corrected_draws.continue_as_new(tag, chapters - 1)
+    references = {"batch": workflow.uuid4().hex[:12]}
+
+    async def process(item: int) -> None:
+        if item:
+            await await_receipts(tag, 0)
+        elif not Ledger(tag).is_fixed:
+            raise RuntimeError("a bug")
+        references[str(item)] = workflow.uuid4().hex[:12]
+        await send(tag, [str(item), references["batch"], references[str(item)]])
+
+    error, _ = await asyncio.gather(process(0), process(1), return_exceptions=True)
+    if error:
+        raise error
     return references

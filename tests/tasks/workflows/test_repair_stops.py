@@ -279,12 +279,30 @@ def test_finished_item_keeps_its_uuid_in_whatever_order_the_new_calls_end(incide
     assert sorted(incidents.ledger("order").lines()) == expected
 
 
-@pytest.mark.parametrize("form", ["number", "fraction", "short"])
-def test_item_that_has_overtaken_another_one_keeps_its_random_reference(incidents, form):
+@pytest.mark.parametrize(("form", "pause"), [("number", 0), ("fraction", 0), ("short", 0.1), ("uuid", 0.1)])
+def test_item_that_has_overtaken_another_one_keeps_its_random_reference(incidents, form, pause):
     incidents.worker(**APP)
-    fail(incidents, "order", "overtaken_references", form)
+    fail(incidents, "order", "overtaken_references", form, pause)
     references = repair(incidents, "order")
     assert isinstance(references, dict), references
-    expected = [f"{item},{references['batch']},{references[item]}" for item in "210"]
+    expected = [f"{item},{references['batch']},{references[item]}".lower() for item in "210"]
     assert incidents.ledger("order").lines() == expected
     assert len(set(references.values())) == 5
+
+
+def test_items_do_not_exchange_random_values_that_their_calls_cannot_tell_apart(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "overtaken_vouchers")
+    codes = repair(incidents, "order")
+    assert incidents.ledger("order").lines() == [codes[item] for item in "210"]
+
+
+@pytest.mark.parametrize("chapters", [1, 2])
+def test_corrected_code_does_not_draw_the_number_of_a_finished_item(incidents, chapters):
+    incidents.worker(**APP)
+    fail(incidents, "order", "corrected_draws", chapters)
+    references = repair(incidents, "order")
+    assert isinstance(references, dict), references
+    expected = [f"{item},{references['batch']},{references[item]}" for item in "10"]
+    assert incidents.ledger("order").lines() == expected
+    assert len(set(references.values())) == 3

@@ -11,7 +11,8 @@ the later items, so the repaired item would get what belongs to the next one:
   the values that the code gets in place of those that it draws.
 
 Finished items can also draw in another order than before, for example because the repaired item keeps its semaphore.
-If the repair would therefore stop, a third way is tried: each input gets the numbers of the old run as a `redraw`.
+A third way does not depend on that order, and is preferred unless it fits worse: each input of the script gets
+the numbers that the code has `drawn` after it in the old run, as a `redraw`.
 
 A rehearsal has invented results, so the real code may take another path. `repetitions` and `readings` then apply.
 """
@@ -19,10 +20,11 @@ A rehearsal has invented results, so the real code may take another path. `repet
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import chain
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from tocsin.workflows.engine.earlier_calls import Call, may_have_effect
+from tocsin.workflows.engine.earlier_calls import Call, may_have_effect, outcome_of
 from tocsin.workflows.engine.repetitions import Forecast
 from tocsin.workflows.history.events import ENDS_OF_REQUESTS, Kind
 
@@ -35,15 +37,12 @@ def align(
     """Return the script with `ownSeeds` and the order of its ambiguous calls, and the `uuids` of the repair."""
     if not any(map(may_have_effect, script["calls"])):
         return script, {}
-    best = _with_order({**script, "ownSeeds": True}, rehearse)
-    if best.misses:
-        other = _with_order(script, rehearse)
-        best = min(
-            (other, best) if _may_draw_after_failure(script) else (best, other), key=attrgetter("misses")
-        )
-    if best.unreached_count and any("drawn" in call for call in script["calls"]):
-        redrawn = _with_order(_with_redraws(script, run_id), rehearse)
-        best = best if redrawn.unreached_count else redrawn
+    ways = []
+    if _has_draws_after_failure(script):
+        ways.append(_with_order(_with_redraws(script, run_id), rehearse))
+    if not ways or ways[0].misses:
+        ways.append(_with_old_sequence(script, rehearse))
+    best = min(ways, key=attrgetter("unreached_count", "misses"))
     return best.script, best.forecast.uuids
 
 
@@ -75,19 +74,48 @@ def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) 
     return _Rehearsed(script, rehearse(script))
 
 
+def _with_old_sequence(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) -> _Rehearsed:
+    """Return the better of the two ways in which finished work draws from the sequence of the old run."""
+    best = _with_order({**script, "ownSeeds": True}, rehearse)
+    if not best.misses:
+        return best
+    other = _with_order(script, rehearse)
+    return min((other, best) if _may_draw_after_failure(script) else (best, other), key=attrgetter("misses"))
+
+
+def _has_draws_after_failure(script: ScriptData) -> bool:
+    later_inputs = (step["data"] for step in script["steps"] if step["number"] > script["firstCause"])
+    unreached_calls = (call for call in script["calls"] if "seq" not in call)
+    return any("drawn" in data for data in chain(later_inputs, unreached_calls))
+
+
 def _with_redraws(script: ScriptData, run_id: str) -> ScriptData:
-    """Return a script whose inputs after the failure have their old numbers. No other code can draw those again."""
+    """Return a script whose inputs have their old numbers. No other code can draw those again.
 
-    def with_redraw(data: Mapping[str, Any], name: object) -> dict[str, Any]:
-        return {**data, "redraw": {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}}
-
-    steps = [
-        step | {"data": with_redraw(step["data"], step["number"])}
-        if step["number"] > script["firstCause"]
-        else step
+    The end of a call also has the numbers of the timers that it has started, since new timers replace those.
+    """
+    fired = {
+        step["data"]["seq"]: step["data"] for step in script["steps"] if step["kind"] == Kind.TIMER_FIRED
+    }
+    timers_by_call = {
+        step["data"]["seq"]: [fired.get(timer["seq"], {}).get("drawn", []) for timer in step["timers"]]
         for step in script["steps"]
-    ]
-    calls = [with_redraw(call, call["runId"]) if "drawn" in call else call for call in script["calls"]]
+        if step["kind"] in ENDS_OF_REQUESTS.values()
+    }
+
+    def redraw(data: Mapping[str, Any], name: object) -> dict[str, Any]:
+        return {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}
+
+    def of_step(step: dict[str, Any]) -> dict[str, Any]:
+        return step | {"data": step["data"] | {"redraw": redraw(step["data"], step["number"])}}
+
+    def of_call(call: Call) -> Call:
+        timers = timers_by_call.get(call.get("seq"), [])
+        if not (outcome_of(call) and ("drawn" in call or any(timers))):
+            return call
+        return call | {"redraw": redraw(call, call["runId"]) | {"timers": timers}}
+
+    steps, calls = list(map(of_step, script["steps"])), list(map(of_call, script["calls"]))
     return {**script, "steps": steps, "calls": calls, "ownSeeds": True, "redraws": True}
 
 

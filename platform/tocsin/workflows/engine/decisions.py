@@ -666,6 +666,7 @@ class Decisions(ABC):
         self._answers.timer(fires_at.isoformat(), self._seq + 1)
         seq = self.decide(Kind.TIMER_WANTED, fireAt=fires_at.isoformat()).seq
         self._timers.add(seq, fires_at, fires_at - now, handle)
+        self._numbers.note_timer_started(seq)
 
     def cancel_timer(self, handle: asyncio.TimerHandle) -> None:
         """Remove a timer."""

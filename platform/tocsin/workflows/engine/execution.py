@@ -376,9 +376,17 @@ class Execution(Decisions):
         self._count(event)
         self._apply(event)
         self._resolve_doubts()
-        if (drawn := self._numbers.drawn) and self.rules.records_draws and event.kind not in _OPENINGS:
-            event = replace(event, data=event.data | {"drawn": drawn})
-        return [event, *self._take_decided()]
+        return [self._with_draws(event), *self._take_decided()]
+
+    def _with_draws(self, event: Event) -> Event:
+        """Return the input with the random numbers of its step. Those of a next chapter go into its first event."""
+        if not ((drawn := self._numbers.drawn) and self.rules.records_draws):
+            return event
+        for decision in reversed(self._decided):
+            if decision.kind is Kind.CONTINUED and not self.has_left:
+                decision.data["drawn"] = drawn
+                return event
+        return replace(event, data=event.data | {"drawn": drawn})
 
     def _pass_outcomes(self) -> list[Event]:
         """End the requests that repeat earlier calls with the outcomes of those."""
@@ -660,6 +668,7 @@ class Execution(Decisions):
             case Kind.TIMER_FIRED if (handle := self._timers.pop(event.seq)) is not None:
                 if is_limit(handle):
                     self.loop.causes.limit_expired(event.seq)
+                self._numbers.note_timer_fired(event.seq)
                 self.loop.fire(handle)
             case Kind.CHILD_ENDED if (
                 event.seq in self._pending and event.data.get("reason") == REPAIR_STOPPED

@@ -53,6 +53,8 @@ class RandomNumbers:
         self._seed = seed
         self._generator: _Generator | None = None
         self._main_state: tuple[Any, ...] | None = None  # while the code draws from another sequence
+        self._draws_of_new_timers: deque[list[str]] = deque()  # of this step's `redraw`
+        self._draws_by_timer: dict[int, list[str]] = {}
         self.seed_count = 0  # other sequences that have begun
         self.substitutes: list[Mapping[str, str]] = []  # the `uuids` of each repair
 
@@ -71,16 +73,28 @@ class RandomNumbers:
 
     def begin_step(self) -> None:
         """Forget the draws of the previous step."""
+        self._draws_of_new_timers.clear()
         if self._generator is not None:
             self._generator.bit_count = 0
             self._generator.draws.clear()
             self._generator.repeated_draws.clear()
 
-    def redraw(self, seed: str, numbers: Iterable[str]) -> None:
-        """Give this step the numbers of an earlier one, and all further code those of a new sequence."""
+    def redraw(self, seed: str, numbers: Iterable[str], timers: Iterable[list[str]] = ()) -> None:
+        """Give this step and its timers the numbers of earlier ones, and all further code those of a new sequence."""
         self._main_state = None
         self.generator.seed(f"{self._seed}/{seed}")
-        self.generator.repeated_draws.extend(numbers)
+        self.generator.repeated_draws = deque(numbers)
+        self._draws_of_new_timers = deque(timers)
+
+    def note_timer_started(self, seq: int) -> None:
+        """Keep the numbers that a `redraw` has for this step's next timer."""
+        if self._draws_of_new_timers and (numbers := self._draws_of_new_timers.popleft()):
+            self._draws_by_timer[seq] = numbers
+
+    def note_timer_fired(self, seq: int) -> None:
+        """Give this step the numbers that were kept for its timer."""
+        if numbers := self._draws_by_timer.pop(seq, None):
+            self.generator.repeated_draws = deque(numbers)
 
     def uuid4(self) -> uuid.UUID:
         """Return the next UUID."""

@@ -23,7 +23,7 @@ class Input(TypedDict, total=False):
     long: bool  # its chapter has WARN_BYTES
     uuids: dict[str, str]  # at the start of a repair; see `alignment`
     drawn: list[str]  # random numbers that the code has drawn after it
-    redraw: Json  # in a repair, its `numbers` of the old run and a `seed` for further ones; see `alignment`
+    redraw: Json  # in a repair, the arguments of `RandomNumbers.redraw`; see `alignment`
 
 
 class Decision(TypedDict, total=False):
