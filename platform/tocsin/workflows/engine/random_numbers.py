@@ -15,9 +15,8 @@ from contextlib import contextmanager
 from copy import copy
 from typing import Any
 
-MAX_RECORDED_BITS = (
-    4096  # of one step, or 32 UUIDs; a step that draws more, as in a large shuffle, records nothing
-)
+# A step that draws more than 32 UUIDs, as a large shuffle does, records nothing.
+MAX_RECORDED_BITS = 4096
 _FRACTION_BITS = 53  # of a number that `random()` returns
 
 

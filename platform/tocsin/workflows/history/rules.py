@@ -74,9 +74,7 @@ class Rules:
         self.reads_own_types = since_7  # serializers apply only in models; a subclass of `str` is unreadable
         self.distinguishes_objects = since_7  # a method has one name for all subclasses and objects
         self.reseeds_at_reset = since_7  # after `reset --event`, other work gets the old run's random numbers
-        self.records_draws = (
-            since_7  # a repair stops if items with random arguments have overtaken each other
-        )
+        self.records_draws = since_7  # in a repair, overtaking items draw each other's random numbers
 
 
 CURRENT_RULES = Rules(7)
