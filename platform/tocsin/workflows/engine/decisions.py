@@ -712,6 +712,16 @@ class Decisions(ABC):
             return replace(event, data=event.data | {"seed": seed})
         return event
 
+    def _with_draws(self, event: Event) -> Event:
+        """Return the input with the random numbers of its step. Those of a next chapter go into its first event."""
+        if not ((drawn := self._numbers.drawn) and self.rules.records_draws):
+            return event
+        for decision in reversed(self._decided):
+            if decision.kind is Kind.CONTINUED and "more" not in decision.data:
+                decision.data["drawn"] = drawn
+                return event
+        return replace(event, data=event.data | {"drawn": drawn})
+
     def patched(self, change: str, *, is_deprecated: bool = False) -> bool:
         """Return whether this workflow has a change of its code; see `workflow.patched`."""
         if not self._is_in_condition:

@@ -378,16 +378,6 @@ class Execution(Decisions):
         self._resolve_doubts()
         return [self._with_draws(event), *self._take_decided()]
 
-    def _with_draws(self, event: Event) -> Event:
-        """Return the input with the random numbers of its step. Those of a next chapter go into its first event."""
-        if not ((drawn := self._numbers.drawn) and self.rules.records_draws):
-            return event
-        for decision in reversed(self._decided):
-            if decision.kind is Kind.CONTINUED and not self.has_left:
-                decision.data["drawn"] = drawn
-                return event
-        return replace(event, data=event.data | {"drawn": drawn})
-
     def _pass_outcomes(self) -> list[Event]:
         """End the requests that repeat earlier calls with the outcomes of those."""
         events: list[Event] = []
