@@ -192,6 +192,24 @@ def test_replacement_waits_for_the_broker_without_using_an_attempt(shop):
     assert shop.counts(*(f"{case}-replacement" for case in cases)) == [1, 2, 3]
 
 
+@pytest.mark.gate
+@pytest.mark.parametrize("module_shop", [pytest.param("redis", marks=pytest.mark.long)], indirect=True)
+@pytest.mark.parametrize(("name", "calls"), [("gated_retry", 2), ("gated_replace", 1)])
+def test_connection_lost_while_declaring_a_queue_uses_no_attempt(shop, name, calls):
+    port = urlsplit(shop.platform.broker_url).port
+    shop.worker(**APP)
+    with Relay(port) as relay:
+        broker_url = shop.platform.broker_url.replace(f":{port}", f":{relay.port}")
+        with shop.celery_worker("-c 1", CANVAS_BROKER=broker_url) as worker:
+            job = shop.start_job(name, "task", retryPolicy={"maxAttempts": 1})
+            eventually(lambda: shop.counts("task") == [1])
+            relay.barrier = b"LLEN"  # with which kombu declares a queue
+            shop.open_gates("task")
+            assert shop.platform.wait_for_end(job)["status"] == "succeeded"
+            worker.wait_for_line(f"_not_published id={job}")
+    assert shop.counts("task") == [calls]
+
+
 @pytest.mark.slow
 def test_tasks_wait_for_the_end_of_a_broker_outage_without_using_an_attempt(shop):
     port = urlsplit(shop.platform.broker_url).port

@@ -9,8 +9,9 @@ from functools import partial
 from typing import Any
 
 from celery.exceptions import Reject, SoftTimeLimitExceeded
-from kombu.exceptions import EncodeError, OperationalError
+from kombu.exceptions import EncodeError
 
+from .broker_errors import is_broker_outage
 from .headers import current_attempt
 from .recording import replace_method
 from .reporter import RETRY_SECONDS
@@ -53,7 +54,7 @@ def _retry_until_published(retry: Callable[..., Any], /, *args: Any, **options: 
             if any(rejection is argument for argument in (*args, *options.values())):
                 raise
             cause = rejection.reason
-        if not isinstance(cause, OperationalError) or time.monotonic() - began > RETRY_SECONDS:
+        if not is_broker_outage(cause) or time.monotonic() - began > RETRY_SECONDS:
             raise cause  # unlike a rejection, an exception leaves the task to the retry policy
         logger.warning("retry_not_published id=%s error=%r: it is repeated", attempt.task_id, cause)
         time.sleep(RETRY_PAUSE)
@@ -68,8 +69,9 @@ def _replace_until_published(on_replace: Callable[..., Any], signature: Any) -> 
     while True:
         try:
             return on_replace(signature)
-        except OperationalError as error:
-            if attempt.published != published or time.monotonic() - began > RETRY_SECONDS:
+        except Exception as error:
+            is_repeatable = is_broker_outage(error) and attempt.published == published
+            if not is_repeatable or time.monotonic() - began > RETRY_SECONDS:
                 raise
             logger.warning("replacement_not_published id=%s error=%r: it is repeated", attempt.task_id, error)
         time.sleep(RETRY_PAUSE)

@@ -15,7 +15,7 @@ import re
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial, wraps
@@ -27,13 +27,13 @@ from celery import Celery, states
 from celery.app.utils import Settings
 from celery.canvas import Signature
 from celery.result import GroupResult
-from kombu.exceptions import OperationalError
 from kombu.serialization import dumps as serialize
 from kombu.serialization import loads as deserialize
 from kombu.serialization import prepare_accept_content
 from kombu.utils.encoding import ensure_bytes
 from kombu.utils.json import dumps as dump_json
 
+from .broker_errors import is_broker_outage
 from .delayed import CALL_OPTIONS, SEND_TASK_PARAMETERS, DelayingRouter, eta_header, utc
 from .headers import BROKER_HEADER
 
@@ -168,10 +168,14 @@ class _RecordingProducer:
         if "task" in (options.get("headers") or {}):
             self._recording.add_message(self._app, body, options, self._call)
             return
-        # A canvas continues without its events while the broker is down.
-        errors = OperationalError, *self.connection.connection_errors, *self.connection.channel_errors
-        with suppress(*errors), self._app.producer_or_acquire() as producer:
-            producer.publish(body, **options)
+        transport_errors = *self.connection.connection_errors, *self.connection.channel_errors
+        try:
+            with self._app.producer_or_acquire() as producer:
+                producer.publish(body, **options)
+        except Exception as error:
+            # A canvas continues without its events while the broker is down.
+            if not (is_broker_outage(error) or isinstance(error, transport_errors)):
+                raise
 
 
 def record(signature: Any) -> dict[str, Any]:
