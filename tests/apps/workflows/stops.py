@@ -329,6 +329,7 @@ async def overtaken_references(tag: str, form: str, pause: float) -> dict[str, s
         "fraction": lambda: str(workflow.random().random()),
         "short": lambda: workflow.uuid4().hex[:12],
         "uuid": lambda: str(workflow.uuid4()),
+        "last_of_many": lambda: [workflow.uuid4().hex[:12] for _ in range(100)][-1],
     }[form]
     references = {"batch": draw()}
     errors = []

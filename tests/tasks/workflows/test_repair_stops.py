@@ -279,7 +279,9 @@ def test_finished_item_keeps_its_uuid_in_whatever_order_the_new_calls_end(incide
     assert sorted(incidents.ledger("order").lines()) == expected
 
 
-@pytest.mark.parametrize(("form", "pause"), [("number", 0), ("fraction", 0), ("short", 0.1), ("uuid", 0.1)])
+@pytest.mark.parametrize(
+    ("form", "pause"), [("number", 0), ("fraction", 0), ("short", 0.1), ("uuid", 0.1), ("last_of_many", 0.1)]
+)
 def test_item_that_has_overtaken_another_one_keeps_its_random_reference(incidents, form, pause):
     incidents.worker(**APP)
     fail(incidents, "order", "overtaken_references", form, pause)

@@ -7,7 +7,6 @@ sequence until the next call ends, and leaves the numbers of the first one to th
 
 from __future__ import annotations
 
-import random
 import uuid
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,34 +14,7 @@ from contextlib import contextmanager
 from copy import copy
 from typing import Any
 
-# A step that draws more than 32 UUIDs, as a large shuffle does, records nothing.
-MAX_RECORDED_BITS = 4096
-_FRACTION_BITS = 53  # of a number that `random()` returns
-
-
-class _Generator(random.Random):
-    """Generator that notes its draws as `bits:value`, and repeats given ones. All methods use the two below."""
-
-    def __init__(self, seed: str | None = None) -> None:
-        super().__init__(seed)
-        self.bit_count = 0  # of this step's draws
-        self.draws: list[str] = []
-        self.repeated_draws: deque[str] = deque()
-
-    def random(self) -> float:
-        scale: int = 2**_FRACTION_BITS
-        return self._draw(_FRACTION_BITS, int(super().random() * scale)) / scale
-
-    def getrandbits(self, bits: int, /) -> int:
-        return self._draw(bits, super().getrandbits(bits))
-
-    def _draw(self, bits: int, value: int) -> int:
-        if self.repeated_draws and self.repeated_draws[0].startswith(f"{bits}:"):
-            value = int(self.repeated_draws.popleft().partition(":")[2], 16)
-        self.bit_count += max(bits, 32)  # so that small numbers are limited too
-        if self.bit_count <= MAX_RECORDED_BITS:
-            self.draws.append(f"{bits}:{value:x}")
-        return value
+from tocsin.workflows.engine.draws import RecordingGenerator
 
 
 class RandomNumbers:
@@ -50,7 +22,7 @@ class RandomNumbers:
 
     def __init__(self, seed: str) -> None:
         self._seed = seed
-        self._generator: _Generator | None = None
+        self._generator: RecordingGenerator | None = None
         self._main_state: tuple[Any, ...] | None = None  # while the code draws from another sequence
         self._draws_of_new_timers: deque[list[str]] = deque()  # of this step's `redraw`
         self._draws_by_timer: dict[int, list[str]] = {}
@@ -58,25 +30,22 @@ class RandomNumbers:
         self.substitutes: list[Mapping[str, str]] = []  # the `uuids` of each repair
 
     @property
-    def generator(self) -> _Generator:
+    def generator(self) -> RecordingGenerator:
         """Generator for the code, which is created when it is first needed."""
         if self._generator is None:
-            self._generator = _Generator(self._seed)
+            self._generator = RecordingGenerator(self._seed)
         return self._generator
 
     @property
     def drawn(self) -> list[str]:
-        """Numbers that the code has drawn in this step; empty if they are too many."""
-        generator = self._generator
-        return list(generator.draws) if generator and generator.bit_count <= MAX_RECORDED_BITS else []
+        """Numbers that the code has drawn in this step."""
+        return self._generator.drawn if self._generator else []
 
     def begin_step(self) -> None:
         """Forget the draws of the previous step."""
         self._draws_of_new_timers.clear()
         if self._generator is not None:
-            self._generator.bit_count = 0
-            self._generator.draws.clear()
-            self._generator.repeated_draws.clear()
+            self._generator.begin_step()
 
     def redraw(self, seed: str, numbers: Iterable[str], timers: Iterable[list[str]] = ()) -> None:
         """Give this step and its timers the numbers of earlier ones, and all further code those of a new sequence."""
