@@ -148,13 +148,14 @@ class Admission:
         self._count(slot, 1)
         return slot
 
-    def plan(self, lines: Collection[Line], limit: int) -> dict[Line, int]:
-        """Return how many runs of each line could begin now, if the lines of each tier take turns."""
+    def plan(self, lengths: Mapping[Line, float], limit: int) -> dict[Line, int]:
+        """Return how many runs could begin now from lines of these lengths, if those of each tier take turns."""
         counts: dict[Line, int] = {}
         slots: list[Slot] = []
-        for turns in _by_tier(lines):
+        for turns in _by_tier(lengths):
             while turns and len(slots) < limit:
-                if slot := self.admit(line := turns.popleft()):
+                line = turns.popleft()
+                if counts.get(line, 0) < lengths[line] and (slot := self.admit(line)):
                     slots.append(slot)
                     counts[line] = counts.get(line, 0) + 1
                     turns.append(line)

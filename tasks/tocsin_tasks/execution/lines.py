@@ -47,6 +47,11 @@ class _Waiting:
     def in_memory(self) -> deque[Delivery]:
         return self.taken or self.received
 
+    @property
+    def length(self) -> float:
+        """Number of runs, which is unlimited while the number of stored ones is unknown."""
+        return inf if self.has_stored else len(self.taken) + len(self.received)
+
 
 class StoredMessage(Notification):
     """Message that was taken from the overflow of the shard of `lines`."""
@@ -129,7 +134,14 @@ class Lines:
 
     async def take_stored(self, limit: int) -> None:
         """Take as many stored messages as can begin."""
-        counts = self._admission.plan(self._lines, limit)
+        # The slots of a line that was shorter than planned are planned again, or a lower tier could get them.
+        while any(runs.has_stored for runs in self._lines.values()):
+            if await self._take_planned(limit):
+                return
+
+    async def _take_planned(self, limit: int) -> bool:
+        """Take the stored messages of one plan; return whether each line had enough."""
+        counts = self._admission.plan({line: runs.length for line, runs in self._lines.items()}, limit)
         missing = {
             line: count - len(runs.taken)
             for line, count in counts.items()
@@ -147,6 +159,7 @@ class Lines:
             missing[line] -= 1
         for line, count in missing.items():
             self._lines[line].has_stored = count == 0
+        return not any(missing.values())
 
     def acknowledge(self, delivery: Delivery) -> None:
         """Acknowledge a message of the broker or of any shard's overflow."""

@@ -41,6 +41,7 @@ SEEDS_OF_REPAIRED_FAULTS = (
     1_000_094,  # a retry under a new key counts as a first start for the team's rate
     800_010,  # without a broker: times pile up behind a manual run that waits for a permit
     1_700_232,  # times pile up behind runs that end while they wait for a worker
+    38_303_385,  # an empty line of a higher tier uses up a host's share, so a lower tier gets the slot
     51_571_866,  # an edit moves a waiting run from a pool without workers to one with workers
 )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from math import inf
 
 import pytest
 
@@ -76,7 +77,14 @@ def test_limit_per_host_has_a_reserve_for_each_higher_tier():
 
 def test_free_slot_goes_to_the_highest_tier():
     lines = [line("a", "batch"), line("a"), line("b"), line("a", "critical")]
-    assert Admission(4, max_per_target={"http": 2}).plan(lines, 100) == {lines[3]: 2, lines[2]: 2}
+    lengths = dict.fromkeys(lines, inf)
+    assert Admission(4, max_per_target={"http": 2}).plan(lengths, 100) == {lines[3]: 2, lines[2]: 2}
+
+
+def test_short_line_leaves_its_share_of_a_host_to_the_next_tier():
+    critical, default, batch = line("a", "critical"), line("a"), line("b", "batch")
+    lengths = {critical: 1, default: inf, batch: inf}
+    assert Admission(2, max_per_target={"http": 2}).plan(lengths, 100) == {critical: 1, default: 1}
 
 
 def test_lowered_limit_does_not_count_attempts_with_a_connection():
