@@ -528,7 +528,10 @@ class Model:
             totals[cause] = totals.get(cause, 0) + until - start - halted
             totals["maintenance"], start = totals["maintenance"] + halted, until
         longest = {cause for cause, total in totals.items() if total >= max(totals.values()) - 60}
-        return {"on_time"} if len(run.all) > 1 or run.last.started - run.last.begin <= 2 else longest
+        delay = run.last.started - run.last.begin
+        if len(run.all) > 1 or delay < 2:
+            return {"on_time"}
+        return longest | {"on_time"} if delay == 2 else longest  # tocsin's clock also counts microseconds
 
     def retain(self):
         oldest = (self.now - RETENTION - HOUR) // DAY * DAY
