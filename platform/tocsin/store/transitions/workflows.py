@@ -10,6 +10,8 @@ from tocsin.workflows.history.events import STOPPED
 # of a local activity exists only in this statement, so as a last input it is inserted into the inbox. Updates of deleted chapters
 # keep their outcomes, under negative numbers, which are not part of the history. An item that has arrived during the task found the
 # workflow awake, so this statement notifies the nodes.
+# A node drops the trigger of a running workflow, so the trigger of a pending timer stays locked until the commit. If a node
+# has locked that trigger first, the timer has expired by `clock_after_locks`, and the workflow gets another trigger.
 STORE_TASKS = """
 WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZED (
     SELECT r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.job_version, r.has_own, r.own IS NULL AS is_top_level,
@@ -70,10 +72,16 @@ WITH clock AS MATERIALIZED (SELECT clock_timestamp() AS now), held AS MATERIALIZ
       AND i.answer IS NULL AND (h.status NOT IN ('running', 'scheduled')
            OR CASE WHEN h.stale THEN (%(items)s::jsonb -> concat_ws('/', h.n, i.kind, i.item))::int4 < h.last_input
                    ELSE %(items)s::jsonb ? concat_ws('/', h.n, i.kind, i.item) END)
+), kept_timers AS (
+    SELECT FROM held h
+    JOIN triggers t ON t.partition_id = h.partition_id AND t.fire_at = h.wake_at AND t.job_id = h.job_id AND t.scheduled_at = h.scheduled_at
+    WHERE h.status = 'scheduled' FOR UPDATE OF t SKIP LOCKED
+), clock_after_locks AS MATERIALIZED (
+    SELECT clock_timestamp() AS now FROM (SELECT count(*) FROM kept_timers) timers_first
 ), due AS (
     INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
     SELECT partition_id, CASE WHEN unread THEN c.now ELSE greatest(wake_at, c.now) END, job_id, scheduled_at, 'run', job_version, attempt
-    FROM held, clock c WHERE status = 'scheduled' AND NOT paused AND (unread OR wake_at IS NOT NULL)
+    FROM held, clock_after_locks c WHERE status = 'scheduled' AND NOT paused AND (unread OR wake_at IS NOT NULL)
     ON CONFLICT DO NOTHING
 ), late AS (
     SELECT t.partition_id, t.fire_at, t.job_id, t.scheduled_at FROM held h

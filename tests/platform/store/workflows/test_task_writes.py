@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 from uuid import uuid4
@@ -10,13 +10,15 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from tests.platform.store.calls import after_commit, as_worker, claim_workflow
+from tests.platform.store.calls import after_commit, as_worker, blocking, claim_workflow
 from tests.support.databases import scalar
 from tests.support.simulated_workflows import Workflows, child
 from tests.support.table import Table
 from tocsin.ids import own_run
 from tocsin.store.attempts.records import Ending, Lease, Result
 from tocsin.store.attempts.results import append, finish
+from tocsin.store.shards.day_ranges import Days
+from tocsin.store.transitions.queueing import SEND
 from tocsin.store.workflows.workflow_tasks import ChildRun, HistoryRequest, WorkflowTask, is_needed, read
 from tocsin.workflows.history.events import Event, Kind
 
@@ -65,6 +67,26 @@ def test_events_are_not_stored_if_the_lease_is_lost_concurrently(
     reap = "UPDATE runs SET status = 'queued', lease_token = NULL"
     assert after_commit(table.conn, reap, partial(as_worker, database_url, write, results)) == {}
     assert count_events(table) == 0
+
+
+def test_timer_that_expires_before_the_commit_of_a_workflow_task_wakes_the_workflow(
+    table: Table, database_url: str, lease: Lease
+) -> None:
+    def send_due() -> None:
+        scan = {"partitions": [lease.key.partition], "since": lease.key.scheduled_at, "now": expires_at}
+        table.conn.execute(Days.of_keys([lease.key]).bind(SEND), scan | {"limit": 10, "teams": []})
+
+    expires_at = table.now() + timedelta(hours=1)
+    as_worker(database_url, finish, [decided(lease, Ending.SLEEP, STARTED, wake_at=expires_at)])
+    table.conn.execute("UPDATE runs SET status = 'running', reason = NULL, lease_token = %s", [lease.token])
+    timer = {"wake_at": expires_at, "previous_wake_at": expires_at}
+    results = [decided(lease, Ending.SLEEP, history=1, child_runs=(ACTIVITY,), **timer)]
+    # The creation of the activity waits for this lock, after the workflow's own statement.
+    with blocking(table.conn, "LOCK attempts", partial(as_worker, database_url, finish, results)):
+        send_due()
+    assert table.read(lease.key) == "scheduled"
+    send_due()
+    assert table.read(lease.key) == "queued"
 
 
 def test_workflow_with_a_cancel_request_does_not_continue(
