@@ -28,15 +28,15 @@ class _Span:
     """Consecutive words of a generator, beginning at a state."""
 
     state: tuple[int, ...]
-    words: int
+    word_count: int
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        _, words, data = text.split(":")
-        return cls(_STATE_FORMAT.unpack(b64decode(data)), int(words))
+        _, word_count, data = text.split(":")
+        return cls(_STATE_FORMAT.unpack(b64decode(data)), int(word_count))
 
     def __str__(self) -> str:
-        return f"state:{self.words}:{b64encode(_STATE_FORMAT.pack(*self.state)).decode()}"
+        return f"state:{self.word_count}:{b64encode(_STATE_FORMAT.pack(*self.state)).decode()}"
 
 
 class RecordingGenerator(Random):
@@ -57,7 +57,7 @@ class RecordingGenerator(Random):
         self._draws: list[str | _Span] = []
         self._word_count = 0
         self._earlier_generator: Random | None = None  # of the span that is being repeated
-        self._earlier_words = 0  # that remain of that span
+        self._earlier_word_count = 0  # that remain of that span
         self._is_span_open = False
 
     def seed(self, a: Any = None, version: int = 2) -> None:
@@ -74,13 +74,13 @@ class RecordingGenerator(Random):
         return self._draw(bits, lambda source: Random.getrandbits(source, bits))
 
     def _draw(self, bits: int, take: Callable[[Random], int]) -> int:
-        words = math.ceil(bits / _WORD_BITS)
-        self._word_count += max(words, 1)
-        source = self._take_source(words)
+        word_count = math.ceil(bits / _WORD_BITS)
+        self._word_count += max(word_count, 1)
+        source = self._take_source(word_count)
         is_listed = self._word_count <= MAX_LISTED_WORDS
         is_repeated = source is self and self._next_repetition_begins_with(f"{bits}:")
         if not (is_listed or is_repeated):
-            self._extend_span(source, words)
+            self._extend_span(source, word_count)
         value = take(source)
         if is_repeated:
             value = int(self.repeated_draws.popleft().partition(":")[2], 16)
@@ -92,23 +92,23 @@ class RecordingGenerator(Random):
     def _next_repetition_begins_with(self, prefix: str) -> bool:
         return bool(self.repeated_draws) and self.repeated_draws[0].startswith(prefix)
 
-    def _take_source(self, words: int) -> Random:
+    def _take_source(self, word_count: int) -> Random:
         """Return the generator of the next words: that of a repeated span while it lasts, or else this one."""
-        if self._earlier_generator is not None and self._earlier_words < words:
+        if self._earlier_generator is not None and self._earlier_word_count < word_count:
             self._earlier_generator, self._is_span_open = None, False
         if self._earlier_generator is None and self._next_repetition_begins_with("state:"):
             span = _Span.parse(self.repeated_draws.popleft())
             self._earlier_generator = Random(0)
             self._earlier_generator.setstate((self.VERSION, span.state, None))
-            self._earlier_words, self._is_span_open = span.words, False
+            self._earlier_word_count, self._is_span_open = span.word_count, False
         if self._earlier_generator is None:
             return self
-        self._earlier_words -= words
+        self._earlier_word_count -= word_count
         return self._earlier_generator
 
-    def _extend_span(self, source: Random, words: int) -> None:
+    def _extend_span(self, source: Random, word_count: int) -> None:
         if self._is_span_open and isinstance(span := self._draws[-1], _Span):
-            self._draws[-1] = _Span(span.state, span.words + words)
+            self._draws[-1] = _Span(span.state, span.word_count + word_count)
         else:
-            self._draws.append(_Span(source.getstate()[1], words))
+            self._draws.append(_Span(source.getstate()[1], word_count))
             self._is_span_open = True
