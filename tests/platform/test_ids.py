@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from tocsin import ids
 
 AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
+JOB_ID_LENGTH, RUN_ID_LENGTH = 36, 50
 
 
 @given(st.uuids(), st.datetimes(min_value=datetime(1970, 1, 1), max_value=datetime(4000, 1, 1)))
@@ -26,10 +27,20 @@ def test_run_id_is_read_back(job: UUID, at: datetime) -> None:
 
 
 @pytest.mark.slow
-@given(st.text(max_size=70))
-def test_malformed_id_is_rejected(text: str) -> None:
+@given(st.text(max_size=70).filter(lambda text: len(text) not in (JOB_ID_LENGTH, RUN_ID_LENGTH)))
+def test_text_of_another_length_is_not_an_id(text: str) -> None:
     assert ids.parse_run_id(text) is None
     assert ids.parse_job_id(text) is None
+
+
+@pytest.mark.slow
+@given(st.uuids(), st.integers(0, RUN_ID_LENGTH), st.characters(exclude_characters="0123456789abcdefjnoru_"))
+def test_id_with_a_wrong_character_is_rejected(job: UUID, position: int, character: str) -> None:
+    for text in (ids.format_job_id(job), ids.run_id(job, AT)):
+        index = position % len(text)
+        malformed = text[:index] + character + text[index + 1 :]
+        assert ids.parse_run_id(malformed) is None
+        assert ids.parse_job_id(malformed) is None
 
 
 @pytest.mark.parametrize("at", [datetime(1969, 12, 31, tzinfo=UTC), datetime(9999, 1, 1, tzinfo=UTC)])
