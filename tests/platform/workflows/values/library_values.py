@@ -43,6 +43,7 @@ WHOLE_MESSAGES = (
 # The library's own validators turn these into other classes.
 CONVERTED = (pydantic_ai.BinaryContent, getattr(pydantic_ai, "RetryPromptPart", None))
 MAX_DEPTH = 7
+MAX_DRAWS = 20  # of a conversation, because the checks of a library refuse some combinations of fields
 PROVIDER_KEY = "provider_note"
 SCALARS = {
     str: ("tea", "Grüße", ""),
@@ -127,7 +128,7 @@ def _hints_of(cls):
 
 def conversation(name, seed):
     item_type = WHOLE_MESSAGES if name.startswith("langchain") else TYPES[name]
-    return generate(list[item_type], random.Random(seed))
+    return _any_of([list[item_type]] * MAX_DRAWS, random.Random(seed), 0)
 
 
 def materialized(value):
