@@ -67,6 +67,11 @@ def test_effects_of_further_programs(sharded_incidents: Incidents, search_seed: 
     check(sharded_incidents, range(search_seed, search_seed + 250))
 
 
+def test_slow_commits_in_further_programs(sharded_incidents: Incidents, search_seed: int) -> None:
+    modules = "workflows.ledger_programs,workflows.slow_commits"
+    check(sharded_incidents, range(search_seed, search_seed + 100), TOCSIN_WORKFLOWS=modules)
+
+
 @pytest.mark.slow
 def test_same_work_keeps_its_key_and_other_work_never_gets_it(incidents: Incidents) -> None:
     check(incidents, range(24), IDENTITY_DRIVERS)
