@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Self
 
+from tocsin.workflows.history.rules import CURRENT_RULES, Rules
+
 # A state has 625 words, so it is the shorter record only for many numbers.
 MAX_LISTED_WORDS = 128
 _WORD_BITS = 32
@@ -42,8 +44,9 @@ class _Span:
 class RecordingGenerator(Random):
     """Generator that records its draws, and repeats given ones. All methods use `random` and `getrandbits`."""
 
-    def __init__(self, seed: str | None = None) -> None:
+    def __init__(self, seed: str | None = None, rules: Rules = CURRENT_RULES) -> None:
         super().__init__(seed)
+        self._draws_each_gaussian = rules.draws_each_gaussian
         self.begin_step()
 
     @property
@@ -72,6 +75,12 @@ class RecordingGenerator(Random):
 
     def getrandbits(self, bits: int, /) -> int:
         return self._draw(bits, lambda source: Random.getrandbits(source, bits))
+
+    def gauss(self, mu: float = 0.0, sigma: float = 1.0) -> float:
+        if self._draws_each_gaussian:
+            # Python computes two numbers at a time, and the step that gets the second one would record no draw.
+            self.gauss_next = None
+        return super().gauss(mu, sigma)
 
     def _draw(self, bits: int, take: Callable[[Random], int]) -> int:
         word_count = math.ceil(bits / _WORD_BITS)

@@ -756,7 +756,7 @@ class Execution(Decisions):
             self._context.run(decimal.setcontext, self.workflow.decimals.copy())
         self._seq = first.get("after", 0)
         self._seed, self.origin = seed, first.get("origin", self.origin)
-        self._numbers = RandomNumbers(f"{seed}/{self.chapter}")
+        self._numbers = RandomNumbers(f"{seed}/{self.chapter}", self.rules)
         self._record.ids = {seq: ids for seq, ids in self._record.ids.items() if seq > self._seq}
         self.loop.first_python, self.was_handed_over = first.get("python", ""), "more" in first
         self._cancel_next = first.get("cancel")

@@ -15,13 +15,15 @@ from copy import copy
 from typing import Any
 
 from tocsin.workflows.engine.draws import RecordingGenerator
+from tocsin.workflows.history.rules import CURRENT_RULES, Rules
 
 
 class RandomNumbers:
     """Generator that begins with a seed. The code may keep it in a variable, so only its state changes."""
 
-    def __init__(self, seed: str) -> None:
+    def __init__(self, seed: str, rules: Rules = CURRENT_RULES) -> None:
         self._seed = seed
+        self._rules = rules
         self._generator: RecordingGenerator | None = None
         self._main_state: tuple[Any, ...] | None = None  # while the code draws from another sequence
         self._draws_of_new_timers: deque[list[str]] = deque()  # of this step's `redraw`
@@ -33,7 +35,7 @@ class RandomNumbers:
     def generator(self) -> RecordingGenerator:
         """Generator for the code, which is created when it is first needed."""
         if self._generator is None:
-            self._generator = RecordingGenerator(self._seed)
+            self._generator = RecordingGenerator(self._seed, self._rules)
         return self._generator
 
     @property

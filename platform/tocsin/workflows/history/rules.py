@@ -75,6 +75,7 @@ class Rules:
         self.distinguishes_objects = since_7  # a method has one name for all subclasses and objects
         self.reseeds_at_reset = since_7  # after `reset --event`, other work gets the old run's random numbers
         self.records_draws = since_7  # in a repair, overtaking items draw each other's random numbers
+        self.draws_each_gaussian = since_7  # every second `gauss` returns a number of the previous call
 
 
 CURRENT_RULES = Rules(7)

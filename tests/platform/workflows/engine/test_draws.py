@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tocsin.workflows.engine.random_numbers import RandomNumbers
+from tocsin.workflows.history.rules import Rules
 
 DRAWS = {
     "ids": lambda generator, count: [generator.getrandbits(128) for _ in range(count)],
@@ -50,6 +51,19 @@ def test_corrected_step_does_not_draw_the_numbers_of_the_next_step():
     next_id = original.uuid4()
     assert [repair.uuid4() for _ in range(100)] == ids
     assert repair.uuid4() not in [*ids, next_id]
+
+
+def test_step_repeats_a_gaussian_number_after_one_of_an_earlier_step():
+    original = RandomNumbers("workflow")
+    original.generator.gauss(100, 10)
+    original.begin_step()
+    price = original.generator.gauss(100, 10)
+    assert repaired(original, "repair").generator.gauss(100, 10) == price
+
+
+def test_earlier_rules_keep_the_gaussian_numbers_of_python():
+    generator, expected = RandomNumbers("workflow", Rules(6)).generator, Random("workflow")
+    assert [generator.gauss() for _ in range(3)] == [expected.gauss() for _ in range(3)]
 
 
 def test_side_effect_takes_no_repeated_number():
