@@ -40,8 +40,6 @@ TYPES = {
 WHOLE_MESSAGES = (
     langchain.HumanMessage | langchain.AIMessage | langchain.SystemMessage | langchain.ToolMessage
 )
-# The library's own validators turn these into other classes.
-CONVERTED = (pydantic_ai.BinaryContent, getattr(pydantic_ai, "RetryPromptPart", None))
 MAX_DEPTH = 7
 MAX_DRAWS = 20  # of a conversation, because the checks of a library refuse some combinations of fields
 PROVIDER_KEY = "provider_note"
@@ -63,7 +61,7 @@ class NoValueError(Exception):
 
 def generate(annotation, dice, depth=0):
     origin, args = get_origin(annotation) or annotation, get_args(annotation)
-    if depth > MAX_DEPTH + 5 or origin in CONVERTED:
+    if depth > MAX_DEPTH + 5:
         raise NoValueError
     if origin is Annotated or getattr(origin, "_name", "") in ("Required", "NotRequired"):
         return generate(args[0], dice, depth)
@@ -128,7 +126,19 @@ def _hints_of(cls):
 
 def conversation(name, seed):
     item_type = WHOLE_MESSAGES if name.startswith("langchain") else TYPES[name]
-    return _any_of([list[item_type]] * MAX_DRAWS, random.Random(seed), 0)
+    dice = random.Random(seed)
+    for _ in range(MAX_DRAWS):
+        with suppress(NoValueError):
+            messages = generate(list[item_type], dice)
+            if name != "pydantic-ai" or _survives_own_storage(messages):
+                return messages
+    raise NoValueError
+
+
+def _survives_own_storage(messages):
+    """Return whether pydantic-ai reads its own JSON back as equal messages: its validators convert some parts."""
+    adapter = pydantic_ai.ModelMessagesTypeAdapter
+    return adapter.validate_json(adapter.dump_json(messages)) == messages
 
 
 def materialized(value):
