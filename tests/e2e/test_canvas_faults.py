@@ -29,6 +29,8 @@ def faults_of(seed):
     return random.sample(FAULTS, random.randint(1, 3))
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("rabbitmq")
 @pytest.mark.parametrize("broker", ["redis", "rabbitmq"])
 def test_canvases_survive_each_fault(open_shop, broker):
     shop = open_shop(broker)

@@ -415,6 +415,7 @@ def publish_singly(platform):
                 )
 
 
+@pytest.mark.ci_cases("rabbitmq-new")
 @pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize("hook", ["new", "0.5.0"])

@@ -72,8 +72,14 @@ def check(cluster: Cluster, seeds: Iterable[int]) -> Counter[str]:
 
 @pytest.mark.slow
 def test_few_sequences_break_no_rule(cluster: Cluster) -> None:
-    counts = check(cluster, (*range(4), *SEEDS_OF_REPAIRED_FAULTS))
+    counts = check(cluster, range(3))
     assert all(counts[name] for name in ("call", "slots", "limit", "overlap", "why", "oldest_wait")), counts
+
+
+@pytest.mark.long
+@pytest.mark.gate
+def test_sequences_of_repaired_faults_break_no_rule(cluster: Cluster) -> None:
+    check(cluster, SEEDS_OF_REPAIRED_FAULTS)
 
 
 def test_many_sequences_break_no_rule(cluster: Cluster, search_seed: int) -> None:

@@ -75,6 +75,8 @@ def test_further_batches(sharded_incidents: Incidents, search_seed: int) -> None
     check(sharded_incidents, range(search_seed, search_seed + 100))
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("old_resets", [0, 2])
 @pytest.mark.layouts("command")  # of an earlier release

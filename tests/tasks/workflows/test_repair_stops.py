@@ -128,6 +128,8 @@ def test_repair_is_guarded_after_a_wait_and_shows_no_encrypted_value(incidents):
     assert incidents.count("data::text LIKE '%receipt%'", "workflow_events") == 0
 
 
+@pytest.mark.long
+@pytest.mark.gate
 @pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_one_rehearsal_serves_all_failed_items_of_a_loop(incidents):
     incidents.worker(**APP)
@@ -172,6 +174,8 @@ def test_finished_items_keep_their_random_numbers_on_another_worker_and_in_a_sec
         assert len(set(result.values())) == 4
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("uuid")
 @pytest.mark.parametrize("request_id", ["uuid", "time"])
 def test_failed_try_is_not_repeated_after_a_later_one_has_succeeded(incidents, request_id):
     incidents.worker(**APP)
@@ -192,6 +196,8 @@ def test_failed_try_with_other_arguments_stops_the_repair_if_a_later_one_has_suc
     assert incidents.ledger("order").lines() == ["a", "a", "b"]
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("number")
 @pytest.mark.parametrize("reference", ["number", "short_id"])
 def test_call_in_progress_keeps_its_key_or_stops_the_repair(incidents, reference):
     incidents.worker(**APP)
