@@ -69,7 +69,8 @@ def test_effects_of_further_programs(sharded_incidents: Incidents, search_seed: 
 
 def test_slow_commits_in_further_programs(sharded_incidents: Incidents, search_seed: int) -> None:
     modules = "workflows.ledger_programs,workflows.slow_commits"
-    check(sharded_incidents, range(search_seed, search_seed + 100), TOCSIN_WORKFLOWS=modules)
+    first = search_seed + 250  # the IDs of the previous test's programs remain in the second shard
+    check(sharded_incidents, range(first, first + 100), TOCSIN_WORKFLOWS=modules)
 
 
 @pytest.mark.slow
