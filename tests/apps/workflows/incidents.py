@@ -55,6 +55,12 @@ def ship(country: str) -> str:
     return "shipped"
 
 
+@activity
+async def find_carrier(country: str) -> str:
+    await asyncio.sleep(0 if len(country) == 2 else 3600)
+    return f"carrier for {country}"
+
+
 @activity(timeout="5m")
 def hold(tag: str, what: str) -> None:
     Ledger(tag).add(what)
@@ -238,6 +244,24 @@ async def wrong_argument_of_child(tag: str) -> str:
 @durable
 async def shipment(country: str) -> str:
     return await ship(country)
+
+
+@durable
+async def parcel(tag: str) -> str:
+    """Take further steps while a call with a wrong argument is in progress."""
+    carrier = asyncio.ensure_future(find_carrier("DE" if Ledger(tag).is_fixed else "Germany"))
+    await do(tag, "pack")
+    await do(tag, "label")
+    return await carrier
+
+
+@durable
+async def fails_during_its_child(tag: str) -> str:
+    proceeded = signalled()
+    child = asyncio.ensure_future(parcel.child(tag))
+    await proceeded()
+    bug(tag)
+    return await child
 
 
 @durable

@@ -85,6 +85,26 @@ def test_failure_after_the_end_of_its_gather_stays_a_cause_when_a_signal_arrives
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", ["fails_during_its_child", "parcel"])
+def test_correction_may_change_a_call_in_progress_of_a_workflow_that_has_not_failed(
+    incidents: Incidents, name: str
+) -> None:
+    incidents.worker()
+    run = incidents.start(name, tag="order")
+    incidents.platform.wait(lambda: incidents.count("kind = 'activity_ended'", "workflow_events") == 2)
+    if name == "fails_during_its_child":
+        incidents.post("/order/signal", name="proceed")
+        assert "KeyError" in incidents.outcome(run)
+    incidents.ledger("order").fix()
+    new = incidents.post("/order/reset")["runId"]
+    is_stuck = "error LIKE '%does not match its history%'"
+    incidents.platform.wait(lambda: incidents.count(is_stuck) or incidents.platform.run(new)["finishedAt"])
+    assert not incidents.count(is_stuck)
+    assert incidents.outcome(new) == "carrier for DE"
+    assert incidents.ledger("order").lines() == ["pack", "label"]
+
+
+@pytest.mark.slow
 def test_activity_is_tried_again_with_its_key_after_an_outage(incidents: Incidents) -> None:
     incidents.worker()
     assert _repair(incidents, _fail(incidents, "outage")) == "booked"

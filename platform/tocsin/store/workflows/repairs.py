@@ -371,10 +371,8 @@ def _correctable_steps(requests: dict[int, _Request], causes: _Causes) -> list[i
 
     These are the failed ones, and those that were in progress and may have the same fault.
     """
-    if not (causes.raised or causes.withheld):
-        return []
     seqs = causes.failed | causes.handled
-    earliest = min(causes.raised | causes.withheld)
+    earliest = min(causes.raised | causes.withheld, default=causes.first_step)
     names = {requests[seq].call["name"] for seq in seqs}
     return [
         request.step
