@@ -265,6 +265,49 @@ async def fails_during_its_child(tag: str) -> str:
 
 
 @durable
+async def late_approval(tag: str) -> str:
+    """Let a time limit expire while an activity is in progress. The correction lengthens the limit."""
+    approved, proceeded = signalled("approve"), signalled()
+    in_progress = asyncio.ensure_future(available(tag))
+    try:
+        async with asyncio.timeout(3600 if Ledger(tag).is_fixed else 0.1):
+            await approved()
+    except TimeoutError:
+        await do(tag, "refund")
+    else:
+        await do(tag, "ship")
+    await proceeded()
+    bug(tag)
+    return await in_progress
+
+
+@durable
+async def reminders(tag: str) -> None:
+    """Sleep while an activity is in progress. The correction gives the first sleep the length of the second."""
+    hours = (2, 3) if Ledger(tag).is_fixed else (1, 2)
+    waits = asyncio.gather(available(tag), *(asyncio.sleep(3600 * count) for count in hours))
+    await do(tag, "invite")
+    await waits
+
+
+@durable
+async def impatient(tag: str) -> str:
+    call = asyncio.ensure_future(available(tag))
+    await asyncio.wait([call], timeout=3600 if Ledger(tag).is_fixed else 0.1)
+    return call.result()
+
+
+@durable
+async def bug_under_a_limit(tag: str) -> str:
+    async with asyncio.timeout(3600):
+        in_progress = asyncio.ensure_future(available(f"{tag}-service"))
+        await do(tag, "charge")
+        bug(tag)
+        await do(tag, "invoice")
+        return await in_progress
+
+
+@durable
 async def fee_with_the_time(tag: str) -> str:
     try:
         return await transfer(tag)

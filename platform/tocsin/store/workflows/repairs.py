@@ -546,6 +546,7 @@ def _stored_step(step: _Step, has_raised: bool, omitted: set[int]) -> dict[str, 
         "data": data,
         "raised": has_raised,
         "jumps": [without(jump, "after") | {"seq": before + jump["after"]} for jump in jumps],
+        "restarts": step.input.data.get("timers", {}),
         "timers": [event.data for event in decisions if event.kind is Kind.TIMER_WANTED],
         "notes": [without(event.data, "more") for event in decisions if event.kind is Kind.NOTED],
     }

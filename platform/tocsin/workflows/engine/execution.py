@@ -466,7 +466,9 @@ class Execution(Decisions):
             step = steps.popleft()
             if (event := self._input_of(step, progress)) is not None:
                 progress.begin(step)
-                events += self._step(event, is_joined="joined" in event.data)
+                added = self._step(event, is_joined="joined" in event.data)
+                self._timers.move_all(progress.restore_timers(added))
+                events += added
                 for seq, call in progress.end_step().items():
                     if seq in self._pending:
                         request = self._pending[seq].request.data
@@ -595,6 +597,8 @@ class Execution(Decisions):
             if step.get("stopped") and not self._pending[seq].is_stopping:
                 return None  # the corrected code has not cancelled it
             script.attached.pop(seq, None)
+        if restarts := script.restarts_in(step):
+            fields["timers"] = restarts
         if step["raised"] or step["jumps"]:
             fields["jumps"] = []  # filled when the code reaches them
         return Event(kind=kind, at=datetime.fromisoformat(step["at"]), data=fields)
@@ -628,8 +632,7 @@ class Execution(Decisions):
                     pending, request=replace(pending.request, at=self.now, data=fields)
                 )
                 self._decided.append(self._pending[seq].request)
-        for timer, at in reset.get("timers", {}).items():
-            self._timers.move(int(timer), datetime.fromisoformat(at))
+        self._timers.move_all(reset.get("timers", {}))
         if not self._answers.is_repair:  # a script also has the resets of earlier runs
             unreached = (call for call in reset.get("calls", ()) if "seq" not in call)
             self.earlier_calls = EarlierCalls(unreached, self._classes, self.readings)

@@ -15,7 +15,7 @@ timestamps in an agent's messages, so such a call is otherwise identified by its
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
 from typing import Any
 
@@ -25,7 +25,7 @@ from tocsin.workflows.engine.earlier_calls import Call, EarlierCalls, digest_of,
 from tocsin.workflows.engine.identity import hash_of, key_fields
 from tocsin.workflows.engine.readings import Readings
 from tocsin.workflows.history.event_data import EventData
-from tocsin.workflows.history.events import Kind, without
+from tocsin.workflows.history.events import Event, Kind, without
 from tocsin.workflows.values.added_fields import RecordClasses
 
 # Reasons with which releases before 0.7.0 have refused a request, in place of withholding it.
@@ -83,6 +83,13 @@ class Script(Answers):
             (call for call in script["calls"] if "seq" not in call or "step" in call), classes, readings
         )
         self.new_timers: set[int] = set()
+        self._first_cause: int = script["firstCause"]
+        # Timers at whose end the code raised, so that a correction may change their lengths.
+        self._fatal_timers: set[int] = {
+            step["data"]["seq"]
+            for step in script["steps"]
+            if step["kind"] == Kind.TIMER_FIRED and step["raised"]
+        }
         self._copied_seq: int = script["seq"]
         self._seqs: dict[int, int] = {}  # new numbers by the old ones
         self._by_step: dict[int, list[Call]] = defaultdict(list)
@@ -159,6 +166,34 @@ class Script(Answers):
             self._match(olds.popleft(), seq)
         else:
             self.new_timers.add(seq)
+
+    def restore_timers(self, decisions: Iterable[Event]) -> dict[str, str]:
+        """Give the timers of a step before the first cause their recorded times; return these by the new numbers.
+
+        As in a replay, the position identifies a timer whose length the code has changed.
+        """
+        timers = [event for event in decisions if event.kind is Kind.TIMER_WANTED]
+        if (
+            self._step["number"] >= self._first_cause
+            or len(timers) != len(self._step["timers"])
+            or self.new_timers.isdisjoint(timer.seq for timer in timers)
+        ):
+            return {}
+        times = {}
+        for timer, recorded in zip(timers, self._step["timers"], strict=True):
+            if recorded["seq"] in self._fatal_timers and recorded["fireAt"] != timer.data["fireAt"]:
+                self._seqs.pop(recorded["seq"], None)
+                self.new_timers.add(timer.seq)
+            else:
+                self._match(recorded["seq"], timer.seq)
+                self.new_timers.discard(timer.seq)
+                times[str(timer.seq)] = timer.data["fireAt"] = recorded["fireAt"]
+        return times
+
+    def restarts_in(self, step: Mapping[str, Any]) -> dict[str, str]:
+        """Return the times that the reset of an earlier repair has given to timers, by their new numbers."""
+        times = step.get("restarts", {})  # scripts before 0.7.0 have none
+        return {str(seq): at for old, at in times.items() if (seq := self.new_seq(int(old)))}
 
     def next_note(self, recorded: EventData | None) -> EventData | None:
         return self._notes[0] if self._notes else None

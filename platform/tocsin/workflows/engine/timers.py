@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -47,6 +47,11 @@ class Timers:
         if (timer := self._timers.get(seq)) is not None and timer.at != at:
             timer.at = at
             heapq.heappush(self._heap, (at, seq))
+
+    def move_all(self, times: Mapping[str, str]) -> None:
+        """Change the times of timers. Numbers and times are text, as in a history."""
+        for seq, at in times.items():
+            self.move(int(seq), datetime.fromisoformat(at))
 
     def cancel(self, handle: asyncio.TimerHandle, now: float) -> None:
         """Remove the timer of this handle."""
