@@ -84,17 +84,14 @@ def test_failure_after_the_end_of_its_gather_stays_a_cause_when_a_signal_arrives
     assert incidents.ledger("order").lines() == ["checked"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["fails_during_its_child", "parcel"])
-def test_correction_may_change_a_call_in_progress_of_a_workflow_that_has_not_failed(
-    incidents: Incidents, name: str
-) -> None:
+def _start_parcel(incidents: Incidents, name: str) -> str:
     incidents.worker()
     run = incidents.start(name, tag="order")
     incidents.platform.wait(lambda: incidents.count("kind = 'activity_ended'", "workflow_events") == 2)
-    if name == "fails_during_its_child":
-        incidents.post("/order/signal", name="proceed")
-        assert "KeyError" in incidents.outcome(run)
+    return run
+
+
+def _assert_parcel_is_repaired(incidents: Incidents) -> None:
     incidents.ledger("order").fix()
     new = incidents.post("/order/reset")["runId"]
     is_stuck = "error LIKE '%does not match its history%'"
@@ -102,6 +99,22 @@ def test_correction_may_change_a_call_in_progress_of_a_workflow_that_has_not_fai
     assert not incidents.count(is_stuck)
     assert incidents.outcome(new) == "carrier for DE"
     assert incidents.ledger("order").lines() == ["pack", "label"]
+
+
+@pytest.mark.slow
+def test_correction_may_change_a_call_in_progress_of_a_live_workflow(incidents: Incidents) -> None:
+    _start_parcel(incidents, "parcel")
+    _assert_parcel_is_repaired(incidents)
+
+
+@pytest.mark.slow
+def test_correction_may_change_a_call_in_progress_of_a_child_that_has_not_failed(
+    incidents: Incidents,
+) -> None:
+    run = _start_parcel(incidents, "fails_during_its_child")
+    incidents.post("/order/signal", name="proceed")
+    assert "KeyError" in incidents.outcome(run)
+    _assert_parcel_is_repaired(incidents)
 
 
 @pytest.mark.slow
