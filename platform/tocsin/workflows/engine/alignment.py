@@ -12,7 +12,9 @@ the later items, so the repaired item would get what belongs to the next one:
 
 Finished items can also draw in another order than before, for example because the repaired item keeps its semaphore.
 A third way does not depend on that order, and is preferred unless it fits worse: each input of the script gets
-the numbers that the code has `drawn` after it in the old run, as a `redraw`.
+the numbers that the code has `drawn` after it in the old run, as a `redraw`. If the repaired code makes
+new calls before it draws them, the redraw must carry them past those calls. That is tried last, and taken only if it
+fits better, because the new work may draw numbers itself.
 
 A rehearsal has invented results, so the real code may take another path. `repetitions` and `readings` then apply.
 """
@@ -38,10 +40,12 @@ def align(
     if not any(map(may_have_effect, script["calls"])):
         return script, {}
     ways = []
-    if _has_draws_after_failure(script):
+    if has_draws := _has_draws_after_failure(script):
         ways.append(_with_order(_with_redraws(script, run_id), rehearse))
     if not ways or ways[0].misses:
         ways.append(_with_old_sequence(script, rehearse))
+    if has_draws and all(way.unreached_count for way in ways):
+        ways.append(_with_order(_with_redraws(script, run_id, carries=True), rehearse))
     best = min(ways, key=attrgetter("unreached_count", "misses"))
     return best.script, best.forecast.uuids
 
@@ -89,7 +93,7 @@ def _has_draws_after_failure(script: ScriptData) -> bool:
     return any("drawn" in data for data in chain(later_inputs, unreached_calls))
 
 
-def _with_redraws(script: ScriptData, run_id: str) -> ScriptData:
+def _with_redraws(script: ScriptData, run_id: str, *, carries: bool = False) -> ScriptData:
     """Return a script whose inputs have their old numbers. No other code can draw those again.
 
     The end of a call also has the numbers of the timers that it has started, since new timers replace those.
@@ -104,7 +108,8 @@ def _with_redraws(script: ScriptData, run_id: str) -> ScriptData:
     }
 
     def redraw(data: Mapping[str, Any], name: object) -> dict[str, Any]:
-        return {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}
+        arguments = {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}
+        return arguments | {"carries": True} if carries and "drawn" in data else arguments
 
     def of_step(step: dict[str, Any]) -> dict[str, Any]:
         return step | {"data": step["data"] | {"redraw": redraw(step["data"], step["number"])}}

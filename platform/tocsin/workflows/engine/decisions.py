@@ -511,6 +511,7 @@ class Decisions(ABC):
             aliases, contested = self._aliases(readings, ids, earlier, is_new=is_new)
             ids = ids | {"aliases": aliases} if aliases else ids
         request = self.decide(kind, **fields, **ids)
+        self._numbers.note_request(request.seq)
         if payload is not None and payload.texts and "aliases" not in ids:
             request.attach(payload)
         if readings and is_new and earlier is None:
