@@ -165,6 +165,8 @@ POSTPONED = "the job was postponed"  # error of the run of a time that an edit o
 # End of the error of a run whose Celery task or accepted HTTP call outlives its timeout or cancellation.
 REPLACED_ERROR = "replaced by a newer run of the job"
 NOT_STOPPED = "the work was not stopped and may still be running"
+# End of the error of a run that the circuit breaker has returned before its call.
+NOT_CONNECTED = "accepts no connections"
 
 
 def selection_for(action: str) -> dict[str, str]:

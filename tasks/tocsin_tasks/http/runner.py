@@ -25,7 +25,7 @@ from tocsin.config.proxies import read_proxies
 from tocsin.config.settings import Settings
 from tocsin.model.policy import Failure, may_retry
 from tocsin.model.secret_reference import texts_with_braces
-from tocsin.model.status import Reason
+from tocsin.model.status import NOT_CONNECTED, Reason
 from tocsin.model.target_url import split_site
 from tocsin.model.tasks.http_task import HttpTask
 from tocsin.model.tasks.polling import Polling
@@ -131,7 +131,7 @@ class HttpRunner(Runner):
         try:
             failure = await self._exchange(attempt, task, outgoing, response)
         except HostUnavailableError:
-            message = f"{response.peer} accepts no connections"
+            message = f"{response.peer} {NOT_CONNECTED}"
             return Resume(error=message, delay=RETURN_DELAY, begun=False, has_started=not claimed.is_first)
         if claimed.poll_url is not None:
             return classify_poll(attempt, task.poll or Polling(), response, failure)

@@ -7,6 +7,8 @@ import pytest
 from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, WORKFLOW
 from tests.e2e.combined.test_live_edits import HOURLY, ONCE, edit, hours
 from tests.e2e.combined.test_waiting_runs import KEY, called_hours
+from tocsin.model.status import NOT_CONNECTED
+from tocsin_tasks.execution.outcome import Resume
 
 RATE = {"key": "partner", "perMinute": 2}
 
@@ -46,6 +48,16 @@ def test_rate_counts_a_late_retry_from_its_start(tocsin):
     start_runs(tocsin, "a", 2)
     tocsin.has_worker = True
     assert calls_after(tocsin, SECOND, 59 * SECOND, 2 * SECOND) == [4, 4, 6]
+
+
+def test_rate_counts_a_retry_that_the_circuit_breaker_has_returned_from_its_call(tocsin):
+    tocsin.job("a", None, "flaky", concurrency={"perMinute": 1})
+    start_runs(tocsin, "a", 1)
+    tocsin.behaviour["a"] = Resume(error=f"a.example.com {NOT_CONNECTED}", delay=10 * SECOND, begun=False)
+    tocsin.at(START + 3 * HOUR)
+    tocsin.behaviour["a"] = "succeed"
+    start_runs(tocsin, "a", 1)
+    assert calls_after(tocsin, 10 * SECOND, 59 * SECOND, 2 * SECOND) == [3, 3, 4]
 
 
 def test_rate_counts_starts_that_no_node_has_seen_at_their_times(tocsin):

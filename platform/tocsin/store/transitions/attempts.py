@@ -11,7 +11,7 @@ every running run with every key.
 """
 
 from tocsin.model.delivery import INQUIRY_SECONDS
-from tocsin.model.status import REPLACED_ERROR
+from tocsin.model.status import NOT_CONNECTED, REPLACED_ERROR
 from tocsin.model.tasks.polling import LAST_POLL_SECONDS
 from tocsin.model.tasks.task_kinds import sql_list
 from tocsin.store import earlier_releases
@@ -24,13 +24,17 @@ from tocsin.store.run_sql.routing import MESSAGE_COLUMNS, ROUTE
 _IS_REPLACED = "r.reason = 'replaced'"
 _REPLACED = f"'{REPLACED_ERROR}'"
 
+# An attempt that the circuit breaker has returned begins with its next claim, from which a rate must count it.
+_IS_RESUMED = (
+    f"r.reason = 'handed_over' AND right(r.error, {len(NOT_CONNECTED)}) IS DISTINCT FROM '{NOT_CONNECTED}'"
+)
 # Index: attempts_pkey. A run that has lost two workers is not marked as started: its worker does that when it begins
 # (START_POISON_RUN). A resumed attempt keeps its start, so each worker knows how long the attempt has been passed on.
-_ATTEMPT_START = """CASE WHEN r.poll_url IS NOT NULL OR r.sent_attempt = r.attempt THEN r.attempt_started_at
+_ATTEMPT_START = f"""CASE WHEN r.poll_url IS NOT NULL OR r.sent_attempt = r.attempt THEN r.attempt_started_at
     WHEN coalesce(r.deaths, CASE WHEN r.attempt < 3 THEN 0 ELSE (
         SELECT count(*) FROM attempts l WHERE l.partition_id = r.partition_id AND l.job_id = r.job_id
         AND l.scheduled_at = r.scheduled_at AND ON_DAYS(l.scheduled_at) AND l.reason = 'lease_expired') END) < 2
-    THEN CASE WHEN r.reason = 'handed_over' THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END"""
+    THEN CASE WHEN {_IS_RESUMED} THEN coalesce(r.attempt_started_at, c.now) ELSE c.now END END"""
 # A stuck workflow keeps its problem while a worker tries it, so that counts and alerts do not flap.
 _STAYS_STUCK = """r.reason = 'handed_over' AND r.task_kind = 'workflow' AND r.suspension IS NULL
     AND r.attempt_started_at < c.now - interval '5 s'"""
