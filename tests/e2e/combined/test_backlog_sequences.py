@@ -42,6 +42,7 @@ SEEDS_OF_REPAIRED_FAULTS = (
     800_010,  # without a broker: times pile up behind a manual run that waits for a permit
     1_700_232,  # times pile up behind runs that end while they wait for a worker
     38_303_385,  # an empty line of a higher tier uses up a host's share, so a lower tier gets the slot
+    41_620_574,  # a run without a worker waits behind lower tiers for the team's rate
     51_571_866,  # an edit moves a waiting run from a pool without workers to one with workers
 )
 

@@ -75,7 +75,8 @@ class Conditions:
 
         def is_ahead(other: Run) -> bool:
             is_held = "paused" in self.causes[other]
-            return other.rank <= run.rank and bool(self.causes[other]) and not is_held
+            is_served_first = "no_worker" in self.causes[run] - self.causes[other]
+            return (other.rank <= run.rank or is_served_first) and bool(self.causes[other]) and not is_held
 
         return [
             other
