@@ -14,7 +14,7 @@ Finished items can also draw in another order than before, for example because t
 A third way does not depend on that order, and is preferred unless it fits worse: each input of the script gets
 the numbers that the code has `drawn` after it in the old run, as a `redraw`. If the repaired code makes
 new calls before it draws them, the redraw must carry them past those calls. That is tried last, and taken only if it
-fits better, because the new work may draw numbers itself.
+reaches more calls, because the new work may draw numbers itself.
 
 A rehearsal has invented results, so the real code may take another path. `repetitions` and `readings` then apply.
 """
@@ -44,9 +44,10 @@ def align(
         ways.append(_with_order(_with_redraws(script, run_id), rehearse))
     if not ways or ways[0].misses:
         ways.append(_with_old_sequence(script, rehearse))
-    if has_draws and all(way.unreached_count for way in ways):
-        ways.append(_with_order(_with_redraws(script, run_id, carries=True), rehearse))
     best = min(ways, key=attrgetter("unreached_count", "misses"))
+    if has_draws and best.unreached_count:
+        carried = _with_order(_with_redraws(script, run_id, carries=True), rehearse)
+        best = min(best, carried, key=attrgetter("unreached_count"))
     return best.script, best.forecast.uuids
 
 
