@@ -106,6 +106,28 @@ async def with_identifiers(tag: str) -> None:
 
 
 @activity
+def pay_checked(tag: str, item: int, reference: int) -> None:
+    if item == 0 and not Ledger(tag).is_fixed:
+        raise PermanentError("the service is down")
+    Ledger(tag).add(str(item))
+
+
+@durable
+async def with_early_references(tag: str, wait: str) -> None:
+    """Derive each reference from the time, and wait for something else before its payment."""
+    has_skipped = False
+    for item in range(2):
+        reference = round(workflow.now().timestamp() * 1_000_000)
+        await (check(tag, 2 * item + 1) if wait == "call" else asyncio.sleep(0.1))
+        try:
+            await pay_checked(tag, item, reference)
+        except ActivityError:
+            has_skipped = True
+    if has_skipped:
+        raise RuntimeError("items were skipped")
+
+
+@activity
 def next_number(tag: str) -> str:
     numbers = Ledger(f"{tag}-numbers")
     numbers.add("number")

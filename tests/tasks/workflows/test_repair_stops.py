@@ -150,6 +150,15 @@ def test_new_work_gets_no_random_id_of_finished_work_also_in_a_second_repair(inc
     assert (sorted(items), len(set(identifiers))) == (["0", "1", "2", "3"], 4)
 
 
+@pytest.mark.parametrize("wait", ["call", "sleep"])
+def test_option_for_failed_calls_repeats_no_call_after_an_earlier_reading_of_the_time(incidents, wait):
+    incidents.worker(**APP)
+    fail(incidents, "order", "with_early_references", wait)
+    error = repair(incidents, "order", repeatFailed=True)
+    assert incidents.ledger("order").lines().count("1") == 1
+    assert error.endswith("--repeat workflows.stops.pay_checked")
+
+
 def test_finished_items_keep_their_numbers_and_random_ids(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "invoices")

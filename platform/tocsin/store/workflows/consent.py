@@ -44,13 +44,14 @@ class Consent:
     def marked(self, call: Call, first_cause: int) -> Call:
         """Return an earlier call with `mayRepeat`, if it may. `first_cause` is the number of a step.
 
-        Failed calls do not release a call that has read random numbers, whose arguments may change by chance,
-        nor a call in progress, which the preview does not list.
+        Failed calls do not release a call after a reading of the time or of random numbers, whose arguments may
+        change by chance, nor a call in progress, which the preview does not list.
         """
         if call["name"] in self.functions:
             return call | {"mayRepeat": ALWAYS}
         follows_failure = call.get("step", first_cause) >= first_cause
-        if self.repeats_failed and follows_failure and call.keys().isdisjoint({"volatile", "hasBegun"}):
+        is_protected = not call.keys().isdisjoint({"volatile", "afterReading", "hasBegun"})
+        if self.repeats_failed and follows_failure and not is_protected:
             return {"mayRepeat": IF_REPEATABLE} | call
         return call
 

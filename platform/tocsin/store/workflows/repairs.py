@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import dropwhile
 from typing import Any
 
 from sqlalchemy import Connection, literal_column, select, text
@@ -212,7 +213,15 @@ def _analyse(
             causes.withheld.add(request.refused)
         if child := requests.get(request.call.get("child", 0)):
             request.call["after"] = child.call["runId"]
+    _mark_after_readings(requests.values(), causes.first_step)
     return requests, calls, causes
+
+
+def _mark_after_readings(requests: Iterable[_Request], first_cause: int) -> None:
+    """Mark the calls that may contain a time or a random number that the repair changes."""
+    later = (request.call for request in requests if request.step >= first_cause)
+    for call in dropwhile(lambda call: "volatile" not in call, later):
+        call["afterReading"] = True
 
 
 def _ending(steps: Sequence[_Step]) -> Event | None:

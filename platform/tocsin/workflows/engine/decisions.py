@@ -163,7 +163,8 @@ class Decisions(ABC):
         self._before_jump: tuple[float, str] | None = None
         self._seq_before_step = self._seq
         self._checks = 0
-        self._is_volatile = False
+        self._is_volatile = False  # the code has read its clock or random numbers in this step
+        self._has_unrecorded_reading = False  # it has done so since its last request
         self.is_large = False  # the last input had `long`
         self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the omitted methods are not available in workflows
         self.loop.now = now
@@ -220,12 +221,12 @@ class Decisions(ABC):
 
     def call_read_only(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a function that must not change the workflow."""
-        is_volatile = self._is_volatile
+        readings = self._is_volatile, self._has_unrecorded_reading
         try:
             with self.looking(ReadOnly.QUERY):
                 return self.call(function, *args)
         finally:
-            self._is_volatile = is_volatile
+            self._is_volatile, self._has_unrecorded_reading = readings
 
     @property
     @abstractmethod
@@ -495,8 +496,9 @@ class Decisions(ABC):
         )
         self.within_limit(values, f"the arguments of {fields['name']}", payload)
         seq = self._seq + 1
-        if self._is_volatile:
+        if self._is_volatile or self._has_unrecorded_reading:
             fields["volatile"] = True
+            self._has_unrecorded_reading = False
         is_new = seq > self._record.last_request
         has_earlier_calls = self._answers.is_repair or bool(self.earlier_calls)
         earlier = self._identify(kind, fields, seq) if has_earlier_calls else None
@@ -677,7 +679,7 @@ class Decisions(ABC):
 
     def volatile(self) -> Self:
         """Note that the code reads a value that it may not get again after a repair."""
-        self._is_volatile = True
+        self._is_volatile = self._has_unrecorded_reading = True
         return self
 
     @property

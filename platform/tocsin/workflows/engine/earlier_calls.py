@@ -13,6 +13,7 @@ A call is the data of its request, and:
 - `wasCaught`: the code has continued after its failure, perhaps with another try,
 - `hasWork`: it is a child that has done work,
 - `hasBegun`: it is an activity that was in progress,
+- `afterReading`: the code had read its clock or random numbers since the first cause,
 - `mayRepeat`: the operator allows it to run again with other arguments.
 """
 
