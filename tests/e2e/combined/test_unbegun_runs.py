@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.combined.deployment import HOUR, MINUTE, SECOND, START, WORKFLOW
-from tests.e2e.combined.test_live_edits import HOURLY, ONCE, edit, hours
+from tests.e2e.combined.test_live_edits import HOURLY, ONCE, edit, end_one, hours
 from tests.e2e.combined.test_waiting_runs import KEY, called_hours
 from tocsin.model.status import NOT_CONNECTED
 from tocsin_tasks.execution.outcome import Resume
@@ -110,6 +110,34 @@ def test_stricter_limit_applies_to_queued_runs(tocsin, old, new):
     tocsin.behaviour["a"] = "succeed"
     assert calls_after(tocsin, 2 * MINUTE, 2 * MINUTE)[-1] == 3
     assert called_hours(tocsin) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("new", [{"max": 1}, {"key": "other", "max": 1}, {"key": None, "max": 1}])
+@pytest.mark.parametrize("fields", [{}, {"task": WORKFLOW}])
+def test_stricter_limit_applies_to_runs_that_got_their_permits_in_maintenance(tocsin, new, fields):
+    tocsin.job("a", HOURLY, "hang", concurrency=KEY | {"max": 2}, **fields)
+    hours(tocsin, 4)
+    tocsin.set_maintenance(True)
+    end_one(tocsin, "a")
+    assert tocsin.statuses("a") == ["succeeded", "succeeded", "scheduled", "scheduled"]
+    edit(tocsin, "a", concurrency=new)
+    tocsin.set_maintenance(False)
+    tocsin.settle()
+    assert tocsin.statuses("a") == ["succeeded", "succeeded", "running", "waiting"]
+    assert tocsin.db.execute("""SELECT FROM runs WHERE account @> '[{"wait": "team_limit"}]'""").rowcount == 0
+    end_one(tocsin, "a")
+    assert called_hours(tocsin) == [0, 1, 2, 3]
+
+
+def test_new_limit_applies_to_runs_that_changed_their_pool_in_maintenance(tocsin):
+    tocsin.job("a", HOURLY, "hang", concurrency="allow", pool="nobody", catchUp="all")
+    hours(tocsin, 2)
+    tocsin.set_maintenance(True)
+    edit(tocsin, "a", pool="default")
+    edit(tocsin, "a", concurrency=KEY | {"overlap": "queue"})
+    tocsin.set_maintenance(False)
+    tocsin.settle()
+    assert tocsin.statuses("a") == ["running", "waiting"]
 
 
 @pytest.mark.parametrize("limit", [KEY, {"key": "partner", "perMinute": 1}])

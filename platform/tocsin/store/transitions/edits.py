@@ -64,6 +64,9 @@ WHERE {_THAT_RUN} AND (r.begun_task ->> 'attempt')::int4 IS DISTINCT FROM r.numb
 RECALL = f"WITH {EDITS}, {LOCKED_RUNS}, {RECALL_PARTS}"
 # Whether the overlap policy has let the run `r` pass, which now waits for a permit.
 _AWAITS_PERMIT = f"r.limited AND r.status = 'scheduled' AND r.reason = 'limit' AND NOT {HAS_BEGUN}"
+# Whether the run `r` has its permit or was recalled, so that a node would send it without another admission.
+_AWAITS_NODE = f"""r.status = 'scheduled' AND r.reason = 'limit' AND {accounts.IS_UNBEGUN}
+    AND NOT EXISTS (SELECT FROM gate_queue x WHERE {SAME_RUN})"""
 # Takes back the admitted runs that have not begun. They become due again, or wait for their turns under an overlap policy,
 # for which `overlap_queue` must follow.
 UNQUEUE = f"""
@@ -72,15 +75,15 @@ WITH {EDITS}, {LOCKED_RUNS}, left_queue AS (
         SELECT x.ctid FROM live r JOIN gate_queue x ON {SAME_RUN} WHERE {_AWAITS_PERMIT} FOR UPDATE OF x SKIP LOCKED))
 ), unsent AS (
     DELETE FROM triggers WHERE partition_id IN (SELECT partition_id FROM edits) AND ctid = ANY(ARRAY(
-        SELECT x.ctid FROM live r JOIN triggers x ON {SAME_RUN} AND x.kind = 'run' WHERE {_AWAITS_PERMIT}
-        FOR UPDATE OF x SKIP LOCKED))
+        SELECT x.ctid FROM live r JOIN triggers x ON {SAME_RUN} AND x.kind = 'run'
+        WHERE {_AWAITS_PERMIT} OR {_AWAITS_NODE} FOR UPDATE OF x SKIP LOCKED))
 ), unqueued AS (
     UPDATE runs x SET status = CASE WHEN r.limited THEN 'waiting' ELSE 'scheduled' END,
            reason = NULL, error = NULL, suspension = NULL,
            attempt = CASE WHEN r.limited THEN 0 ELSE coalesce(r.past_attempts, 0) END,
-           account = coalesce(r.account, '[]') || CASE WHEN r.status = 'queued'
-               THEN {accounts.wait("worker", "clock_timestamp()")} ELSE {accounts.wait("team_limit", "clock_timestamp()")} END
-    FROM live r WHERE {_THAT_RUN} AND ({accounts.IS_QUEUED_FOR_START} OR {_AWAITS_PERMIT})
+           account = coalesce(r.account, '[]') || jsonb_build_object('until', clock_timestamp(), 'wait', CASE
+               WHEN r.status = 'queued' THEN 'worker' WHEN {_AWAITS_NODE} THEN 'node' ELSE 'team_limit' END)
+    FROM live r WHERE {_THAT_RUN} AND ({accounts.IS_QUEUED_FOR_START} OR {_AWAITS_PERMIT} OR {_AWAITS_NODE})
     RETURNING {_KEY}, x.job_version, x.attempt, x.limited
 )
 INSERT INTO triggers (partition_id, fire_at, job_id, scheduled_at, kind, job_version, attempt)
