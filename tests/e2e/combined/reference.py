@@ -65,7 +65,7 @@ class Run:
         return self.origin == "backfill" and self.last.started == NEVER and self.state in ("queued", "recalled")
 
     def withdraw(self, state, now):
-        self.last.waits.append(("late_worker" if self.state == "queued" else "limit", now))
+        self.last.waits.append(("late_worker" if self.state == "queued" else "late_node", now))
         self.last.state = state
 
 
@@ -201,10 +201,11 @@ class Model:
             self.stop_or_resume(job)
         for run in (run for run in job.runs.values() if run.state not in ENDED):
             is_stricter = before[0] != (job.overlap != "allow", job.is_limited) != (False, False)
-            if is_stricter and run.state == "queued" and run.last.started == NEVER and not run.last.is_cancelled:
+            loses_limit = before[0][1] and not job.is_limited
+            is_admitted = run.state in ("queued", "permitted", "recalled")
+            if (is_stricter or loses_limit) and is_admitted and run.last.started == NEVER and not run.last.is_cancelled:
                 run.counted = job.overlap != "allow"
                 run.withdraw("overlap" if run.counted else "due", self.now)
-                self.permit = None if self.permit is run else self.permit
                 continue
             if before[1] != (job.pool, job.kind) and run.state == "queued":
                 run.last.state, run.recalled = "recalled", self.now
@@ -421,6 +422,8 @@ class Model:
         return bool(due or pending)
 
     def send(self, run, state):
+        if self.permit is run and not run.job.is_limited and run.last.started == NEVER:
+            self.permit = None
         run.last.state, run.last.sent = state, self.now if state == "queued" else NEVER
         run.kind, run.pool = run.job.kind if run.kind == "http" or not run.continues else run.kind, run.job.pool
 

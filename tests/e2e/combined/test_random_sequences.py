@@ -603,17 +603,41 @@ def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: D
 
 
 @pytest.mark.slow
-def test_queued_run_frees_its_permit_when_an_overlap_policy_replaces_the_limit(tocsin: Deployment) -> None:
+@pytest.mark.parametrize("overlap", ["queue_one", "allow"])
+def test_queued_run_frees_its_permit_when_its_job_loses_the_limit(tocsin: Deployment, overlap: str) -> None:
     sequence = Sequence(tocsin, Counter())
     steps = [
         sequence.worker_comes_or_goes,
         partial(sequence.edit_concurrency, "a", "limit", "patch"),
         sequence.advance,
         partial(sequence.edit_concurrency, "b", "limit", "patch"),
-        partial(sequence.edit_concurrency, "a", "queue_one", "patch"),
+        partial(sequence.edit_concurrency, "a", overlap, "patch"),
     ]
     follow(sequence, steps)
     assert tocsin.statuses("a") == tocsin.statuses("b") == ["queued"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("overlap", "status"), [("limit", "scheduled"), ("skip", "queued")])
+def test_edit_in_maintenance_takes_back_a_queued_run_with_a_permit(
+    tocsin: Deployment, overlap: str, status: str
+) -> None:
+    sequence = Sequence(tocsin, Counter())
+    sequence.create([WORKFLOW_JOB | {"overlap": overlap, "behaviour": "succeed"}] * 3, list(CREATIONS))
+    for step in (
+        sequence.worker_comes_or_goes,
+        sequence.advance,
+        sequence.maintenance,
+        partial(sequence.edit_concurrency, "a", "allow", "patch"),
+    ):
+        step()
+        sequence.agree()
+    assert tocsin.statuses("a") == [status]
+    for step in (sequence.maintenance, sequence.worker_comes_or_goes):
+        step()
+        sequence.agree()
+    assert [tocsin.statuses(name) for name in NAMES] == [["succeeded"]] * 3
+    sequence.teardown()
 
 
 @pytest.mark.slow
