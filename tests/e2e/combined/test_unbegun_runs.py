@@ -238,3 +238,17 @@ def test_catch_up_decides_under_skip_while_the_workers_are_busy(tocsin, catch_up
     tocsin.at(START + 3 * HOUR + MINUTE)
     assert called_hours(tocsin) == expected
     assert tocsin.why("a", START + HOUR)["code"] == ("overlap" if 1 in expected else "missed")
+
+
+@pytest.mark.parametrize(("has_begun", "status"), [(False, "running"), (True, "waiting")])
+def test_run_keeps_the_key_that_its_job_has_lost_only_if_it_had_begun(tocsin, has_begun, status):
+    for name in "ab":
+        tocsin.job(name, None, "hang", concurrency=KEY)
+    tocsin.has_worker = has_begun
+    start_runs(tocsin, "a", 1)
+    tocsin.clock.advance(SECOND)
+    edit(tocsin, "a", concurrency={"key": None, "overlap": "allow"})
+    tocsin.has_worker = True
+    tocsin.at(tocsin.clock.now + SECOND)
+    start_runs(tocsin, "b", 1)
+    assert tocsin.statuses("a") + tocsin.statuses("b") == ["running", status]

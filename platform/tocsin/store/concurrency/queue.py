@@ -56,7 +56,7 @@ class HolderState(NamedTuple):
     ticket: int | None  # if it is in the queue
     has_begun: bool
     unbegun_rank: int | None  # of its tier, if it is queued for its first attempt
-    job_limit_key: str | None = None  # of such a run's job; an edit may have changed it
+    job_limit_key: str | None = None  # of the job of such a run, or of one that has begun after the last edit
     queue: str | None = None  # of such a run; see `stuck.ServedQueues`
 
 

@@ -76,9 +76,10 @@ SELECT k.job_id, k.scheduled_at,
                   OR r.status = 'waiting' AND r.reason IS NULL) IS TRUE END,
        {TICKET}, {accounts.HAS_BEGUN},
        CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN {rank_of("r.tier")} END,
-       CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} AND r.own IS NULL THEN (
+       CASE WHEN r.own IS NULL THEN (
            SELECT j.namespace || '/' || coalesce(j.gate, '') FROM jobs j
-           WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id) END,
+           WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id
+             AND (r.status = 'queued' AND {accounts.IS_UNBEGUN} OR r.started_at > j.updated_at)) END,
        CASE WHEN r.status = 'queued' AND {accounts.IS_UNBEGUN} THEN (
            SELECT {QUEUE} FROM jobs j WHERE j.partition_id = k.partition_id AND j.job_id = k.job_id) END
 FROM unnest(%s::int2[], %s::uuid[], %s::timestamptz[]) AS k (partition_id, job_id, scheduled_at)
