@@ -27,7 +27,8 @@ def confirm_failed_calls(client: Client, path: str, *, yes: bool) -> bool:
         return True
     note(
         "these finished calls run again if their arguments change; "
-        "a child or a call with one attempt stops the repair instead:"
+        "the repair stops instead at a child, a call with one attempt, "
+        "or a call after a reading of the time or of random numbers:"
     )
     for calls in finished:
         note(f"  {_name(calls)}")
