@@ -44,6 +44,7 @@ SEEDS_OF_REPAIRED_FAULTS = (
     38_303_385,  # an empty line of a higher tier uses up a host's share, so a lower tier gets the slot
     41_620_574,  # a run without a worker waits behind lower tiers for the team's rate
     51_571_866,  # an edit moves a waiting run from a pool without workers to one with workers
+    96_782_261,  # a retry from before its job's key waits for a permit
 )
 
 

@@ -252,3 +252,14 @@ def test_run_keeps_the_key_that_its_job_has_lost_only_if_it_had_begun(tocsin, ha
     tocsin.at(tocsin.clock.now + SECOND)
     start_runs(tocsin, "b", 1)
     assert tocsin.statuses("a") + tocsin.statuses("b") == ["running", status]
+
+
+def test_retry_of_a_run_from_before_a_key_waits_for_its_rate_only(tocsin):
+    limit = KEY | {"perMinute": 5}
+    tocsin.job("a", None, "flaky")
+    tocsin.job("b", None, "hang", concurrency=limit)
+    start_runs(tocsin, "a", 1)
+    start_runs(tocsin, "b", 2)
+    edit(tocsin, "a", concurrency=limit)
+    tocsin.at(START + 3 * HOUR)
+    assert tocsin.statuses("a") + tocsin.statuses("b") == ["succeeded", "running", "waiting"]
