@@ -193,7 +193,9 @@ async def _effect(tag: str, kind: str, name: str, after: str) -> None:
         case "fallback" | "backup":
             try:
                 await fallible(tag, name, after)
-            except ActivityError:
+            except ActivityError as error:
+                if error.reason == "lease_expired":  # its lost attempts may have taken effect
+                    raise
                 await checked(tag, name, after, True, kind == "backup")
         case "once":
             try:
