@@ -294,7 +294,9 @@ def grant(
     for run in sorted(waiting, key=lambda run: (not run.has_permit, run.rank)):
         if not run.has_permit and team is not None and new_permits >= team:
             continue
-        full = not run.has_permit and run.most is not None and running[run.limit_key] >= run.most
+        # A run that was active before its job got the limit needs a permit, but continues even if none is free.
+        is_active = run.has_permit or run.rank < 0
+        full = not is_active and run.most is not None and running[run.limit_key] >= run.most
         if (
             run.limit_key in blocked
             or full

@@ -63,17 +63,18 @@ def test_field_changes_the_calls_or_is_reported(tocsin: Deployment, neighbour: A
     assert [field for field in accepted if calls_of(tocsin, jobs[field]) == calls] == []
 
 
-def test_max_holds_when_a_rate_is_added(tocsin: Deployment) -> None:
-    tocsin.job("a", HOURLY, "hang", concurrency={"max": 1})
-    tocsin.at(START)
-    tocsin.at(START + HOUR)
+@pytest.mark.parametrize("most", [1, 2])
+def test_max_holds_when_a_rate_is_added(tocsin: Deployment, most: int) -> None:
+    tocsin.job("a", HOURLY, "hang", concurrency={"max": most})
+    for hour in range(2 * most):
+        tocsin.at(START + hour * HOUR)
     tocsin.on("a", "PATCH", body={"concurrency": {"perMinute": 30}})
     tocsin.settle()
-    assert tocsin.statuses("a") == ["running", "waiting"]
+    assert tocsin.statuses("a") == ["running"] * most + ["waiting"] * most
     tocsin.behaviour["a"] = "succeed"
     tocsin.settle()
-    assert tocsin.statuses("a") == ["succeeded"] * 2
-    assert len(tocsin.calls) == 2
+    assert tocsin.statuses("a") == ["succeeded"] * 2 * most
+    assert len(tocsin.calls) == 2 * most
 
 
 def test_responses_have_the_warnings(tocsin: Deployment) -> None:

@@ -53,10 +53,7 @@ class Holders:
     def candidates(self, waiting: Sequence[WaitingRun]) -> list[WaitingRun]:
         """Return the waiting runs that need a permit, or a start under their rate."""
         permitted = {permit.key for permit in set(self._held).difference(self.ended)}
-        # A retry has no permit if its run began before its job got the limit, which must not hold it back.
-        without_permit = [
-            replace(run, has_permit=run.rank < 0) for run in waiting if run.key not in permitted
-        ]
+        without_permit = [run for run in waiting if run.key not in permitted]
         return without_permit + [replace(run, has_permit=True) for run in waiting if run.key in self.retries]
 
     def count_before(self, run: WaitingRun) -> int:
