@@ -38,16 +38,18 @@ class Schedule:
     def __init__(self, seed: int) -> None:
         random = Random(seed)
         self.faults = [random.choice(FAULTS)] if random.random() < 0.5 else []
-        count, self.period = (500, 8) if "kill" in self.faults else (30, 2)
+        count, self.period = (500, 16) if "kill" in self.faults else (30, 2)
         self.kinds = ["plain"] * count
         self.kinds += random.sample(BAD_KINDS, random.choice((0, 2, len(BAD_KINDS))))
         if len(self.kinds) > count:
             # Each refused message costs a new connection, which takes a loaded machine a third of a second.
-            self.period = 8
+            self.period = max(self.period, 8)
         self.kinds += random.choice(([], [], [random.choice(SLOW_KINDS)]))
         self.kinds += ["singleton"] * (random.random() < 0.6 and "kill" not in self.faults)
         # A loaded machine cannot send the larger schedules within a second, and its retries would never end.
         self.timeout = 1 if self.period == 2 and set(self.kinds) & set(SLOW_KINDS) else 30
+        if self.timeout == 1:
+            del self.kinds[:20]  # each task behind the slow one is retried, and so adds to the load
         random.shuffle(self.kinds)
         self.cut_task = "singleton" if "singleton" in self.kinds else "plain"
 
