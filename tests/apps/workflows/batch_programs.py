@@ -11,7 +11,6 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass
 from datetime import timedelta
-from itertools import pairwise
 from typing import Any
 from uuid import uuid4
 
@@ -111,17 +110,6 @@ def shorten_uuids(batches: list[dict[str, Any]], chance: random.Random) -> None:
             and batch["shape"] != "two_phases"
         ):
             batch["reference"] = SHORT_UUID
-
-
-def draws_before_and_after_failures(batches: list[Batch]) -> bool:
-    """Return whether a program meets the limit of the manual's section "Changed arguments", where a repair stops.
-
-    One batch draws its ID as soon as an earlier one has failed, and the items of another draw after their checks.
-    """
-    draws_before = any(
-        earlier.failing and later.reference == "batch_uuid" for earlier, later in pairwise(batches)
-    )
-    return draws_before and any(batch.reference == SHORT_UUID for batch in batches)
 
 
 def _text(reference: Any) -> str:

@@ -128,6 +128,33 @@ async def with_early_references(tag: str, wait: str) -> None:
 
 
 @activity
+def open_ticket(tag: str, item: int, ticket: str) -> None:
+    Ledger(tag).add(f"open,{ticket}")
+
+
+@activity
+def close_ticket(tag: str, ticket: str) -> None:
+    Ledger(tag).add(f"close,{ticket}")
+
+
+@durable
+async def tickets(tag: str) -> None:
+    """Open and close a ticket for each item. The correction leaves out the item that has succeeded."""
+    has_skipped = False
+    for item in range(1 if Ledger(tag).is_fixed else 2):
+        try:
+            await check(tag, item)
+        except ActivityError:
+            has_skipped = True
+        else:
+            *_, ticket = (str(workflow.uuid4()) for _ in range(2 - item))  # not at the other item's position
+            await open_ticket(tag, item, ticket)
+            await close_ticket(tag, ticket)
+    if has_skipped:
+        raise RuntimeError("items were skipped")
+
+
+@activity
 def next_number(tag: str) -> str:
     numbers = Ledger(f"{tag}-numbers")
     numbers.add("number")

@@ -11,13 +11,7 @@ from dataclasses import dataclass, field
 
 from tests.support.command_line import tocsin
 from tests.support.workflows import Incidents
-from workflows.batch_programs import (
-    Batch,
-    add_numbers,
-    draws_before_and_after_failures,
-    generate,
-    shorten_uuids,
-)
+from workflows.batch_programs import Batch, add_numbers, generate, shorten_uuids
 
 MAX_RESETS = 3
 MODULE = "workflows.batch_programs"
@@ -141,8 +135,7 @@ class Operator:
             problems.append(f"messages: {received} instead of {self._sent}")
         if self._is_upgraded:  # the calls in old scripts have no times
             return problems
-        may_change_arguments = any(batch.may_change_arguments for batch in batches)
-        if self.counts["stop"] and not (may_change_arguments or draws_before_and_after_failures(batches)):
+        if self.counts["stop"] and not any(batch.may_change_arguments for batch in batches):
             problems.append("needless stop")
         paid = {f"{work} {reference}".lower() for _, work, _, reference in effects}
         published = set(map(str.lower, self._incidents.ledger(f"{self.tag}-published").lines()))

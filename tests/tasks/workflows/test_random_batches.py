@@ -30,7 +30,16 @@ def each(operators: list[Operator], action: Callable[[Operator], None]) -> None:
         list(pool.map(act, operators))
 
 
-FORMER_VIOLATIONS = (400_005, 400_046, 777_902, 41_620_574, 88_342_851, 88_342_890)  # seeds
+FORMER_VIOLATIONS = (
+    400_005,
+    400_046,
+    777_902,
+    10_271_494,
+    17_717_696,
+    41_620_574,
+    88_342_851,
+    88_342_890,
+)  # seeds
 
 
 def _report(operator: Operator, problems: list[str]) -> str:

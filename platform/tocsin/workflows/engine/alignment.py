@@ -12,9 +12,10 @@ the later items, so the repaired item would get what belongs to the next one:
 
 Finished items can also draw in another order than before, for example because the repaired item keeps its semaphore.
 A third way does not depend on that order, and is preferred unless it fits worse: each input of the script gets
-the numbers that the code has `drawn` after it in the old run, as a `redraw`. If the repaired code makes
-new calls before it draws them, the redraw must carry them past those calls. That is tried last, and taken only if it
-reaches more calls, because the new work may draw numbers itself.
+the numbers that the code has `drawn` after it in the old run, as a `redraw`.
+
+New work may be the first to use a UUID that finished calls share, such as the ID of a batch whose first item has
+failed. A last rehearsal lets the missed calls claim such UUIDs, so that the new work gets the earlier ones as well.
 
 A rehearsal has invented results, so the real code may take another path. `repetitions` and `readings` then apply.
 """
@@ -25,8 +26,10 @@ from collections.abc import Callable, Mapping
 from itertools import chain
 from operator import attrgetter
 from typing import Any, NamedTuple
+from uuid import UUID
 
-from tocsin.workflows.engine.earlier_calls import Call, may_have_effect, outcome_of
+from tocsin.workflows.engine.earlier_calls import Call, may_have_effect, outcome_of, seen_readings
+from tocsin.workflows.engine.readings import is_uuid
 from tocsin.workflows.engine.repetitions import Forecast
 from tocsin.workflows.history.events import ENDS_OF_REQUESTS, Kind
 
@@ -40,15 +43,12 @@ def align(
     if not any(map(may_have_effect, script["calls"])):
         return script, {}
     ways = []
-    if has_draws := _has_draws_after_failure(script):
+    if _has_draws_after_failure(script):
         ways.append(_with_order(_with_redraws(script, run_id), rehearse))
     if not ways or ways[0].misses:
         ways.append(_with_old_sequence(script, rehearse))
     best = min(ways, key=attrgetter("unreached_count", "misses"))
-    if has_draws and best.unreached_count:
-        carried = _with_order(_with_redraws(script, run_id, carries=True), rehearse)
-        best = min(best, carried, key=attrgetter("unreached_count"))
-    return best.script, best.forecast.uuids
+    return best.script, _with_shared_uuids(best, rehearse).uuids
 
 
 class _Rehearsed(NamedTuple):
@@ -58,14 +58,36 @@ class _Rehearsed(NamedTuple):
     forecast: Forecast
 
     @property
+    def missed_calls(self) -> list[Call]:
+        """Executed calls that the code has not made again."""
+        return list(filter(may_have_effect, self.forecast.unreached.remaining()))
+
+    @property
     def unreached_count(self) -> int:
-        """Number of executed calls that the code has not made again."""
-        return sum(map(may_have_effect, self.forecast.unreached.remaining()))
+        """Number of the missed calls."""
+        return len(self.missed_calls)
 
     @property
     def misses(self) -> int:
         """Number of executed calls that the code has not made again, or has made with other UUIDs."""
         return self.unreached_count + len(self.forecast.uuids)
+
+
+def _with_shared_uuids(way: _Rehearsed, rehearse: Callable[[ScriptData], Forecast]) -> Forecast:
+    """Return a forecast in which the missed calls claim UUIDs of new work, if all calls with those UUIDs are made."""
+    missed = {call["runId"] for call in way.missed_calls if _uuids_of(call)}
+    if not missed:
+        return way.forecast
+    calls = [call | {"isMissed": True} if call["runId"] in missed else call for call in way.script["calls"]]
+    other = _Rehearsed(way.script, rehearse({**way.script, "calls": calls}))
+    claimed = {UUID(earlier) for earlier in other.forecast.uuids.values()}
+    is_complete = all("cleanup" in call or claimed.isdisjoint(_uuids_of(call)) for call in other.missed_calls)
+    before, after = ({call["runId"] for call in each.missed_calls} for each in (way, other))
+    return other.forecast if is_complete and after < before else way.forecast
+
+
+def _uuids_of(call: Call) -> set[UUID]:
+    return {UUID(reading) for reading in seen_readings(call) if is_uuid(reading)}
 
 
 def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) -> _Rehearsed:
@@ -94,7 +116,7 @@ def _has_draws_after_failure(script: ScriptData) -> bool:
     return any("drawn" in data for data in chain(later_inputs, unreached_calls))
 
 
-def _with_redraws(script: ScriptData, run_id: str, *, carries: bool = False) -> ScriptData:
+def _with_redraws(script: ScriptData, run_id: str) -> ScriptData:
     """Return a script whose inputs have their old numbers. No other code can draw those again.
 
     The end of a call also has the numbers of the timers that it has started, since new timers replace those.
@@ -109,8 +131,7 @@ def _with_redraws(script: ScriptData, run_id: str, *, carries: bool = False) -> 
     }
 
     def redraw(data: Mapping[str, Any], name: object) -> dict[str, Any]:
-        arguments = {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}
-        return arguments | {"carries": True} if carries and "drawn" in data else arguments
+        return {"seed": f"{run_id}/redraw/{name}", "numbers": data.get("drawn", [])}
 
     def of_step(step: dict[str, Any]) -> dict[str, Any]:
         return step | {"data": step["data"] | {"redraw": redraw(step["data"], step["number"])}}

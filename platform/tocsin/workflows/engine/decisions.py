@@ -513,7 +513,6 @@ class Decisions(ABC):
             aliases, contested = self._aliases(readings, ids, earlier, is_new=is_new)
             ids = ids | {"aliases": aliases} if aliases else ids
         request = self.decide(kind, **fields, **ids)
-        self._numbers.note_request(request.seq)
         if payload is not None and payload.texts and "aliases" not in ids:
             request.attach(payload)
         if readings and is_new and earlier is None:
@@ -540,6 +539,8 @@ class Decisions(ABC):
         unused = set() if earlier else self.readings.unused(readings) - aliases.keys()
         contested = set(filter(self.earlier_calls.has_had, unused))
         self.readings.note_request(readings, aliases, contested)
+        if earlier is not None or not is_new:
+            self.readings.note_fixed(readings)
         return aliases, contested
 
     def seen_by_services[T](self, value: T) -> T:

@@ -9,6 +9,7 @@ A call is the data of its request, and:
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `after`: the `runId` of the child that it reaches through a handle,
 - `follows`: the `runId` of a call that the code makes before it; see `alignment`,
+- `isMissed`: only in a rehearsal: the previous rehearsal has not reached it; see `alignment`,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
 - `wasCaught`: the code has continued after its failure, perhaps with another try,
 - `hasWork`: it is a child that has done work,
@@ -199,7 +200,8 @@ class EarlierCalls:
         if new == earlier:
             return True
         if (time := micros_of(new)) is None or (earlier_time := micros_of(earlier)) is None:
-            return self._readings.may_name(new, call.get("aliases", {}).get(earlier, earlier))
+            seen = call.get("aliases", {}).get(earlier, earlier)
+            return self._readings.may_name(new, seen, ignores_new_work="isMissed" in call)
         return time - earlier_time in self._delays or time - earlier_time == _delay(call, request)
 
     def _calls_by_text(self) -> dict[str, deque[tuple[Call, list[str]]]]:

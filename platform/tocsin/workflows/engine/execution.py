@@ -670,7 +670,7 @@ class Execution(Decisions):
             case Kind.ACTIVITY_ENDED | Kind.CHILD_ENDED if event.seq in self._pending:
                 self._outcomes.discard(event.seq)
                 self.earlier_calls.just_ended = self._pending[event.seq].request.data.get("runId")
-                self._numbers.note_request_ended(event.seq, event.data.get("seed"))
+                self._numbers.switch(event.data.get("seed"))
                 self._end(self._pending.pop(event.seq), event)
             case Kind.SIGNAL | Kind.UPDATE:
                 self._jumps = []

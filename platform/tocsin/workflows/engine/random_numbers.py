@@ -2,8 +2,7 @@
 
 All code draws from one sequence. In a repair, the end of a call can have a `seed`: the code then draws from another
 sequence until the next call ends, and leaves the numbers of the first one to the finished work. After an input with a
-`redraw`, the code gets the numbers that it has `drawn` after that input in the old run. If the redraw `carries`,
-and the step makes a single request, the code gets the remaining numbers after that request. See `alignment`.
+`redraw`, the code gets the numbers that it has `drawn` after that input in the old run. See `alignment`.
 """
 
 from __future__ import annotations
@@ -29,9 +28,6 @@ class RandomNumbers:
         self._main_state: tuple[Any, ...] | None = None  # while the code draws from another sequence
         self._draws_of_new_timers: deque[list[str]] = deque()  # of this step's `redraw`
         self._draws_by_timer: dict[int, list[str]] = {}
-        self._carries = False  # the numbers that this step leaves go to the end of its request
-        self._requests: list[int] = []  # of such a step
-        self._draws_by_request: dict[int, deque[str]] = {}
         self.seed_count = 0  # other sequences that have begun
         self.substitutes: list[Mapping[str, str]] = []  # the `uuids` of each repair
 
@@ -49,35 +45,16 @@ class RandomNumbers:
 
     def begin_step(self) -> None:
         """Forget the draws of the previous step."""
-        if len(self._requests) == 1 and self.generator.repeated_draws:
-            self._draws_by_request[self._requests[0]] = self.generator.repeated_draws
-        self._carries = False
-        self._requests.clear()
         self._draws_of_new_timers.clear()
         if self._generator is not None:
             self._generator.begin_step()
 
-    def redraw(
-        self, seed: str, numbers: Iterable[str], timers: Iterable[list[str]] = (), *, carries: bool = False
-    ) -> None:
+    def redraw(self, seed: str, numbers: Iterable[str], timers: Iterable[list[str]] = ()) -> None:
         """Give this step and its timers the numbers of earlier ones, and all further code those of a new sequence."""
         self._main_state = None
         self.generator.seed(f"{self._seed}/{seed}")
         self.generator.repeated_draws = deque(numbers)
         self._draws_of_new_timers = deque(timers)
-        self._carries = carries
-
-    def note_request(self, seq: int) -> None:
-        """Note an activity or a child that this step requests."""
-        if self._carries:
-            self._requests.append(seq)
-
-    def note_request_ended(self, seq: int, seed: str | None) -> None:
-        """Give this step the sequence of its input's seed, and the numbers that were kept for its request."""
-        self.switch(seed)
-        if numbers := self._draws_by_request.pop(seq, None):
-            self.generator.repeated_draws = numbers
-            self._carries = True
 
     def note_timer_started(self, seq: int) -> None:
         """Keep the numbers that a `redraw` has for this step's next timer."""

@@ -62,6 +62,11 @@ def with_aliases(value: Any, aliases: Mapping[str, str]) -> Any:
     return json.loads(text)
 
 
+def is_uuid(reading: str) -> bool:
+    """Return whether a reading is a random UUID."""
+    return _UUID.fullmatch(reading) is not None
+
+
 def micros_of(reading: str) -> int | None:
     """Return the time that a reading names; None for any other text."""
     try:
@@ -80,6 +85,7 @@ class Readings:
         self.aliases: dict[str, str] = {}
         self._drawn: set[str] = set()  # UUIDs of the code, in both spellings
         self._used: set[str] = set()  # those of them that a request has had
+        self._fixed: set[str] = set()  # those of them that the history or a repeated call has had
         self._taken: set[str] = set()  # UUIDs that the services know for them
         self._new_requests: list[tuple[Event, Sequence[str]]] = []  # of this step, with their readings
         self._contested: set[str] = set()  # their UUIDs that earlier calls may still claim
@@ -100,9 +106,9 @@ class Readings:
         """Return the code's UUIDs so far, and those that the services know for them."""
         return self._drawn | set(self.aliases.values())
 
-    def may_name(self, new: str, earlier: str) -> bool:
+    def may_name(self, new: str, earlier: str, *, ignores_new_work: bool = False) -> bool:
         """Return whether a UUID of the code stands for an earlier one, or can still do so."""
-        if new in self._used:
+        if new in (self._fixed if ignores_new_work else self._used):
             return self.aliases.get(new, new) == earlier
         return new in self._drawn and earlier not in self._taken and len(new) == len(earlier)
 
@@ -129,6 +135,12 @@ class Readings:
             self._used.add(reading)
             if reading not in contested:
                 self._taken.add(aliases.get(reading, reading))
+
+    def note_fixed(self, readings: Sequence[str]) -> None:
+        """Note the readings of a request that is in the history, or repeats an earlier call."""
+        uuids = self._drawn.intersection(readings)
+        self._fixed |= uuids
+        self._taken |= {self.aliases[uuid] for uuid in uuids if uuid in self.aliases}
 
     def note_new_request(self, request: Event, readings: Sequence[str], contested: set[str]) -> None:
         """Note a request of this step that repeats no call."""
@@ -159,7 +171,7 @@ def substitutes(aliases: Mapping[str, str], kept: Container[str], run_id: str) -
     uuids = {
         str(UUID(drawn)): str(UUID(earlier))
         for drawn, earlier in aliases.items()
-        if _UUID.fullmatch(drawn) and _UUID.fullmatch(earlier) and drawn not in kept and earlier not in kept
+        if is_uuid(drawn) and is_uuid(earlier) and drawn not in kept and earlier not in kept
     }
     return uuids | replacements(set(uuids.values()) - uuids.keys(), run_id)
 

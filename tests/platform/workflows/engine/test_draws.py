@@ -53,41 +53,6 @@ def test_corrected_step_does_not_draw_the_numbers_of_the_next_step():
     assert repair.uuid4() not in [*ids, next_id]
 
 
-def carrying_an_id():
-    original, repair = RandomNumbers("workflow"), RandomNumbers("workflow")
-    old_id = original.uuid4()
-    repair.redraw("repair", original.drawn, carries=True)
-    return repair, old_id
-
-
-def end_request(numbers, seq):
-    numbers.begin_step()
-    numbers.note_request_ended(seq, None)
-
-
-def test_numbers_are_carried_past_consecutive_calls_and_never_to_another_task():
-    repair, old_id = carrying_an_id()
-    repair.note_request(2)
-    end_request(repair, 1)
-    assert repair.uuid4() != old_id
-    end_request(repair, 2)
-    repair.note_request(3)
-    end_request(repair, 3)
-    assert repair.uuid4() == old_id
-    repair.note_request(4)
-    end_request(repair, 4)
-    assert repair.uuid4() != old_id
-
-
-def test_numbers_are_not_carried_past_concurrent_calls():
-    repair, old_id = carrying_an_id()
-    repair.note_request(1)
-    repair.note_request(2)
-    for seq in (1, 2):
-        end_request(repair, seq)
-        assert repair.uuid4() != old_id
-
-
 def test_step_repeats_a_gaussian_number_after_one_of_an_earlier_step():
     original = RandomNumbers("workflow")
     original.generator.gauss(100, 10)
