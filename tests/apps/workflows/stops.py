@@ -128,8 +128,10 @@ async def with_early_references(tag: str, wait: str) -> None:
 
 
 @activity
-def open_ticket(tag: str, item: int, ticket: str) -> None:
+def open_ticket(tag: str, item: int, ticket: str, fails: bool) -> None:
     Ledger(tag).add(f"open,{ticket}")
+    if fails:
+        raise PermanentError("the item is malformed")
 
 
 @activity
@@ -138,8 +140,8 @@ def close_ticket(tag: str, ticket: str) -> None:
 
 
 @durable
-async def tickets(tag: str) -> None:
-    """Open and close a ticket for each item. The correction leaves out the item that has succeeded."""
+async def tickets(tag: str, is_last_malformed: bool) -> None:
+    """Open and close a ticket for each item. The correction leaves out the last item."""
     has_skipped = False
     for item in range(1 if Ledger(tag).is_fixed else 2):
         try:
@@ -148,7 +150,8 @@ async def tickets(tag: str) -> None:
             has_skipped = True
         else:
             *_, ticket = (str(workflow.uuid4()) for _ in range(2 - item))  # not at the other item's position
-            await open_ticket(tag, item, ticket)
+            with suppress(ActivityError):
+                await open_ticket(tag, item, ticket, is_last_malformed and item == 1)
             await close_ticket(tag, ticket)
     if has_skipped:
         raise RuntimeError("items were skipped")

@@ -159,9 +159,10 @@ def test_option_for_failed_calls_repeats_no_call_after_an_earlier_reading_of_the
     assert error.endswith("--repeat workflows.stops.pay_checked")
 
 
-def test_new_item_does_not_take_over_the_uuid_of_an_item_that_the_code_leaves_out(incidents):
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_new_item_does_not_take_over_the_uuid_of_an_item_that_the_code_leaves_out(incidents, has_failed):
     incidents.worker(**APP)
-    fail(incidents, "order", "tickets")
+    fail(incidents, "order", "tickets", has_failed)
     functions = [f"workflows.stops.{name}_ticket" for name in ("open", "close")]
     assert repair(incidents, "order", repeatFailed=True, repeat=functions) is None
     actions, tickets = zip(*(line.split(",") for line in incidents.ledger("order").lines()), strict=True)

@@ -81,7 +81,9 @@ def _with_shared_uuids(way: _Rehearsed, rehearse: Callable[[ScriptData], Forecas
     calls = [call | {"isMissed": True} if call["runId"] in missed else call for call in way.script["calls"]]
     other = _Rehearsed(way.script, rehearse({**way.script, "calls": calls}))
     claimed = {UUID(earlier) for earlier in other.forecast.uuids.values()}
-    is_complete = all("cleanup" in call or claimed.isdisjoint(_uuids_of(call)) for call in other.missed_calls)
+    # A failed call ties its UUID to an item as well. No repair makes the calls of an `except` block again.
+    remaining = (call for call in other.forecast.unreached.remaining() if call.get("cleanup") != "except")
+    is_complete = all(claimed.isdisjoint(_uuids_of(call)) for call in remaining)
     before, after = ({call["runId"] for call in each.missed_calls} for each in (way, other))
     return other.forecast if is_complete and after < before else way.forecast
 
