@@ -61,7 +61,7 @@ def test_reset_names_the_command_that_repeats_the_failed_calls(incidents):
     assert "incomplete" in incidents.outcome(run_id.strip())
     code, run_id, messages = tocsin(*re.search("run: tocsin (.*)", messages)[1].split(), **env)
     announcement, _, report = messages.partition("reset loop\n")
-    assert announcement.endswith("instead:\n  workflows.pipelines.load (2 calls)\n")
+    assert announcement.endswith("random numbers:\n  workflows.pipelines.load (2 calls)\n")
     assert (code, report.splitlines()[0]) == (0, "repeats workflows.pipelines.load")
     assert incidents.outcome(run_id.strip()) == "loaded"
 
