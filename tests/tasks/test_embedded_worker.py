@@ -16,6 +16,10 @@ from tests.support.processes import Process
 from tocsin import Worker
 from tocsin.config.shard_map import libpq_url
 
+WORKER_SESSIONS = (
+    "SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'tocsin worker'"
+)
+
 
 def program(platform, *arguments, **env):
     variables = {
@@ -106,6 +110,8 @@ def test_example_ends_its_transfers_after_a_stop_during_an_activity(shared_platf
 
     def server(port):
         arguments = "uvicorn", "web_bank:app", "--workers", "2", "--host", "127.0.0.1", "--port", str(port)
+        # By default, uvicorn kills a process that does not respond for five seconds.
+        arguments += "--timeout-worker-healthcheck", str(int(PATIENCE))
         return program(platform, *arguments, PYTHONPATH=str(ROOT / "examples"), BANK_DATABASE_URL=url)
 
     with psycopg.connect(url) as bank:
@@ -123,6 +129,8 @@ def test_example_ends_its_transfers_after_a_stop_during_an_activity(shared_platf
             if is_killed:
                 first.signal_group(signal.SIGKILL)
                 first.wait()
+                # A heartbeat that is still on its way would renew the leases for another hour.
+                eventually(lambda: platform.database.execute(WORKER_SESSIONS).rowcount == 0)
                 platform.database.execute(
                     "UPDATE runs SET lease_expires_at = clock_timestamp() WHERE status = 'running'"
                 )

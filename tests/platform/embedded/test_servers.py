@@ -23,13 +23,14 @@ from tocsin.embedded.supervised import find_in_wheel
 pytestmark = pytest.mark.integration
 
 _PARENT = """
-import signal, sys
+import sys, time
 from pathlib import Path
 from tocsin.embedded import EmbeddedBroker, EmbeddedPostgres
 directory = Path(sys.argv[1]) if sys.argv[1] else None
 with EmbeddedPostgres(directory) as postgres, EmbeddedBroker(directory) as broker:
     print("ready", postgres.pid, broker.pid, postgres.libpq_url, postgres.log_path.parent, flush=True)
-    signal.pause()
+    while True:
+        time.sleep(0.1)  # Python would not handle a SIGINT that arrives just before `signal.pause()` blocks
 """
 
 
