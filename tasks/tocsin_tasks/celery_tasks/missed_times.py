@@ -2,8 +2,8 @@
 
 After an outage of the team's broker, `catchUp` of an entry's job decides which missed times are sent. The runs of an
 outage wait in the database, so without this rule an entry that runs every second would be sent hundreds of times at
-once when the broker is back. The outage of an entry begins with the first time that could not be sent. Each process
-remembers that for itself.
+once when the broker is back. The outage of an entry lasts from the first time that could not be sent to the last
+failure: the backoff after that failure does not count. Each process remembers that for itself.
 
 The app's `beat_cron_starting_deadline` limits the age of the newest missed time, after any outage. No `catchUp` can
 express that, because its window limits the age of the oldest one.
@@ -12,26 +12,37 @@ express that, because its window limits the age of the oldest one.
 from __future__ import annotations
 
 import logging
-from datetime import datetime
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from uuid import UUID
 
 import msgspec
 from celery import current_app
 
 from tocsin import schedules
+from tocsin.ids import RunKey
 from tocsin.model.catch_up import exceeds_window, first_kept, stored_policy
+from tocsin.model.policy import backoff
 from tocsin.model.tasks.celery_task import cron_deadline
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.celery_tasks.current_rows import WithdrawnError
 
 log = logging.getLogger(__name__)
+# Twice the longest backoff of an entry. After a longer gap, another process has sent the task.
+_MAX_FAILURE_GAP = timedelta(minutes=2)
+
+
+@dataclass(frozen=True, slots=True)
+class _Outage:
+    first_unsent: datetime  # scheduled time
+    last_failure: datetime
 
 
 class MissedTimes:
     """Scheduled times that are not sent any more. Used by several threads."""
 
     def __init__(self) -> None:
-        self._unsent: dict[UUID, datetime] = {}  # first time of the job that could not be sent
+        self._outages: dict[UUID, _Outage] = {}  # by job
         self._dropped: dict[UUID, datetime] = {}  # earlier times of the job are not sent
 
     def has(self, claimed: Claimed, now: datetime) -> bool:
@@ -42,31 +53,43 @@ class MissedTimes:
         if not claimed.is_scheduled or claimed.job.get("schedule") is None:
             return False
         _check_deadline(claimed, now)
-        job = claimed.lease.key.job_id
-        scheduled_at = claimed.lease.key.scheduled_at
-        if job in self._dropped and scheduled_at < self._dropped[job]:
-            return True
-        policy = stored_policy(msgspec.json.encode(claimed.job.get("catchUp") or {}))
-        first = min(scheduled_at, self._unsent.get(job, scheduled_at))
-        if not exceeds_window(policy, now - first):
-            return False
-        schedule = schedules.parse(claimed.job["schedule"])
-        now -= schedule.jitter  # no time is late before its jitter has passed
-        if (kept := first_kept(schedule, policy, first, now)) == first:
-            return False
-        self._unsent.pop(job, None)
-        self._dropped[job] = kept or now
-        return scheduled_at < self._dropped[job]
+        key = claimed.lease.key
+        if outage := self._outages.get(key.job_id):
+            self._drop_missed(claimed, outage.first_unsent, outage.last_failure)
+        if not self._is_dropped(key):
+            self._drop_missed(claimed, key.scheduled_at, now - _longest_backoff(claimed))
+        return self._is_dropped(key)
 
-    def note_failed(self, claimed: Claimed) -> None:
+    def note_failed(self, claimed: Claimed, now: datetime) -> None:
         """Remember that the broker did not take the task."""
-        job = claimed.lease.key.job_id
-        scheduled_at = claimed.lease.key.scheduled_at
-        self._unsent[job] = min(scheduled_at, self._unsent.get(job, scheduled_at))
+        key = claimed.lease.key
+        first_unsent = key.scheduled_at
+        if (outage := self._outages.get(key.job_id)) and now - outage.last_failure < _MAX_FAILURE_GAP:
+            first_unsent = min(first_unsent, outage.first_unsent)
+        self._outages[key.job_id] = _Outage(first_unsent, now)
 
     def note_sent(self, claimed: Claimed) -> None:
         """Forget the outage: the broker takes messages again."""
-        self._unsent.pop(claimed.lease.key.job_id, None)
+        self._outages.pop(claimed.lease.key.job_id, None)
+
+    def _is_dropped(self, key: RunKey) -> bool:
+        return key.scheduled_at < self._dropped.get(key.job_id, key.scheduled_at)
+
+    def _drop_missed(self, claimed: Claimed, start: datetime, end: datetime) -> None:
+        """Apply the job's catch-up policy to an outage from the scheduled time `start` to `end`."""
+        policy = stored_policy(msgspec.json.encode(claimed.job.get("catchUp") or {}))
+        if not exceeds_window(policy, end - start):
+            return
+        schedule = schedules.parse(claimed.job["schedule"])
+        end -= schedule.jitter  # no time is late before its jitter has passed
+        if (kept := first_kept(schedule, policy, start, end)) != start:
+            job = claimed.lease.key.job_id
+            self._dropped[job] = max(kept or end, self._dropped.get(job, start))
+
+
+def _longest_backoff(claimed: Claimed) -> timedelta:
+    """Return the longest time for which the run can have waited for this attempt, while the broker worked."""
+    return backoff(claimed.policy, claimed.number - 1, draw=1.0) if claimed.number > 1 else timedelta(0)
 
 
 def _check_deadline(claimed: Claimed, now: datetime) -> None:

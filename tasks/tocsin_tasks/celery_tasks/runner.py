@@ -222,7 +222,7 @@ class CeleryRunner(Runner):
         except _AppError as error:
             return _refused_by_app(claimed, error.__cause__)
         except BrokerError as error:
-            self._missed.note_failed(claimed)
+            self._missed.note_failed(claimed, clock.now())
             self._note_failure(str(error))
             log.warning("task_not_sent job=%s error=%s", claimed.job_name, " ".join(str(error).split()))
             return _refused_by_broker(claimed, task, error)

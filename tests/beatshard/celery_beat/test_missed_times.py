@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
+import random
+from datetime import timedelta
 
 import pytest
 from kombu import Connection
 from msgspec.structs import replace
 
+from beatshard.celery_beat.entries import SENDING
 from tests.beatshard.celery_beat.sending import NOW, claimed
 from tests.support.patience import PATIENCE
 from tests.support.rabbitmq import RabbitNode
 from tocsin import clock
 from tocsin.config.settings import Settings
+from tocsin.model.policy import backoff
 from tocsin.model.status import Reason
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.celery_tasks.runner import CeleryRunner, MissedTimes
@@ -23,6 +28,52 @@ from tocsin_tasks.execution.outcome import Failed
 def sent(missed: MissedTimes, ages: range) -> list[int]:
     """Return the ages of the times that are sent."""
     return [age for age in ages if not missed.has(claimed(age), NOW)]
+
+
+def sent_after_outage(seconds: int, *, interval: int, seed: int, beats: int = 1) -> list[int]:
+    """Retry an entry's times with real backoffs; return the seconds of the outage whose tasks are sent."""
+    draws = random.Random(seed)
+    memories = [MissedTimes() for _ in range(beats)]
+    schedule = {"everySec": interval, "anchor": NOW.isoformat()}
+    attempts = [(second + 0.01, second, 1) for second in range(0, seconds + 120, interval)]
+    sent_seconds = []
+    while attempts:
+        elapsed, second, number = heapq.heappop(attempts)
+        now = NOW + timedelta(seconds=elapsed)
+        run = claimed(-second, schedule=schedule)
+        run = replace(run, lease=replace(run.lease, attempt=number), retry_policy=SENDING["retryPolicy"])
+        missed = draws.choice(memories)
+        if missed.has(run, now):
+            assert second < seconds
+        elif elapsed < seconds:
+            missed.note_failed(run, now)
+            delay = backoff(run.policy, number, draws.random()).total_seconds()
+            heapq.heappush(attempts, (elapsed + delay, second, number + 1))
+        else:
+            missed.note_sent(run)
+            sent_seconds.append(second)
+    return sorted(second for second in sent_seconds if second < seconds)
+
+
+@pytest.mark.parametrize("beats", [1, 3])
+@pytest.mark.parametrize(("seconds", "interval"), [(20, 1), (59, 1), (45, 30)])
+def test_backoff_does_not_prolong_an_outage(seconds: int, interval: int, beats: int) -> None:
+    for seed in range(10):
+        times = sent_after_outage(seconds, interval=interval, seed=seed, beats=beats)
+        assert times == [*range(0, seconds, interval)], seed
+
+
+@pytest.mark.parametrize(("seconds", "interval"), [(100, 1), (290, 10), (3590, 60)])
+def test_retries_send_only_the_last_time_of_a_long_outage(seconds: int, interval: int) -> None:
+    for seed in range(5):
+        assert sent_after_outage(seconds, interval=interval, seed=seed) == [range(0, seconds, interval)[-1]]
+
+
+def test_outage_that_another_beat_has_seen_end_is_not_continued() -> None:
+    missed = MissedTimes()
+    missed.note_failed(claimed(3600), NOW - timedelta(seconds=3600))
+    missed.note_failed(claimed(5), NOW)
+    assert sent(missed, range(6)) == [*range(6)]
 
 
 def test_after_a_long_outage_one_of_the_missed_times_is_sent() -> None:
@@ -36,13 +87,13 @@ def test_after_a_short_outage_each_missed_time_is_sent() -> None:
 def test_outage_begins_with_the_first_time_that_was_not_sent() -> None:
     missed = MissedTimes()
     for age in (70, 75, 72):
-        missed.note_failed(claimed(age))
+        missed.note_failed(claimed(age), NOW)
     assert sent(missed, range(30)) == [0]
 
 
 def test_broker_that_took_a_task_ends_the_outage() -> None:
     missed = MissedTimes()
-    missed.note_failed(claimed(75))
+    missed.note_failed(claimed(75), NOW)
     missed.note_sent(claimed(40))
     assert sent(missed, range(30)) == [*range(30)]
 
