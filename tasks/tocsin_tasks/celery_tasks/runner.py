@@ -206,6 +206,7 @@ class CeleryRunner(Runner):
                 claimed.job_name, work, attempt.deadline, admit, is_tracked=_is_tracked(task)
             )
         except TimeoutError:
+            self._missed.note_failed(claimed, clock.now())
             self._note_failure("timeout")
             return failed(
                 Reason.TIMEOUT,
@@ -226,7 +227,7 @@ class CeleryRunner(Runner):
             self._note_failure(str(error))
             log.warning("task_not_sent job=%s error=%s", claimed.job_name, " ".join(str(error).split()))
             return _refused_by_broker(claimed, task, error)
-        self._missed.note_sent(claimed)
+        self._missed.note_sent(claimed, clock.now())
         self._failed = None
         return outcome
 

@@ -6,19 +6,24 @@ import asyncio
 import heapq
 import random
 from datetime import timedelta
+from threading import Event
+from typing import Any
+from uuid import uuid4
 
 import pytest
+from celery import Celery
 from kombu import Connection
 from msgspec.structs import replace
 
 from beatshard.celery_beat.entries import SENDING
-from tests.beatshard.celery_beat.sending import NOW, claimed
+from tests.beatshard.celery_beat.sending import NOW, claimed, result_of, runner_of
 from tests.support.patience import PATIENCE
 from tests.support.rabbitmq import RabbitNode
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.model.policy import backoff
 from tocsin.model.status import Reason
+from tocsin.model.tasks.celery_task import MISSED_IN_OUTAGE
 from tocsin.store.attempts.records import Claimed
 from tocsin_tasks.celery_tasks.runner import CeleryRunner, MissedTimes
 from tocsin_tasks.execution.attempts import Attempt
@@ -30,43 +35,62 @@ def sent(missed: MissedTimes, ages: range) -> list[int]:
     return [age for age in ages if not missed.has(claimed(age), NOW)]
 
 
-def sent_after_outage(seconds: int, *, interval: int, seed: int, beats: int = 1) -> list[int]:
-    """Retry an entry's times with real backoffs; return the seconds of the outage whose tasks are sent."""
+def retry(age: float, number: int, **rule: Any) -> Claimed:
+    run = claimed(age, **rule)
+    return replace(run, lease=replace(run.lease, attempt=number), retry_policy=SENDING["retryPolicy"])
+
+
+def sent_after_outages(*outages: range, interval: int, seed: int, beats: int = 1) -> list[int]:
+    """Retry an entry's times with real backoffs; return the seconds before the last outage's end that are sent."""
     draws = random.Random(seed)
+    began, end = clock.now().replace(microsecond=0), outages[-1].stop
     memories = [MissedTimes() for _ in range(beats)]
-    schedule = {"everySec": interval, "anchor": NOW.isoformat()}
-    attempts = [(second + 0.01, second, 1) for second in range(0, seconds + 120, interval)]
+    schedule = {"everySec": interval, "anchor": began.isoformat()}
+    attempts = [(second + 0.01, second, 1) for second in range(0, end + 120, interval)]
     sent_seconds = []
     while attempts:
         elapsed, second, number = heapq.heappop(attempts)
-        now = NOW + timedelta(seconds=elapsed)
-        run = claimed(-second, schedule=schedule)
-        run = replace(run, lease=replace(run.lease, attempt=number), retry_policy=SENDING["retryPolicy"])
+        now = began + timedelta(seconds=elapsed)
+        run = retry((NOW - began).total_seconds() - second, number, schedule=schedule)
         missed = draws.choice(memories)
         if missed.has(run, now):
-            assert second < seconds
-        elif elapsed < seconds:
+            assert second < end
+        elif any(int(elapsed) in outage for outage in outages):
             missed.note_failed(run, now)
             delay = backoff(run.policy, number, draws.random()).total_seconds()
             heapq.heappush(attempts, (elapsed + delay, second, number + 1))
         else:
-            missed.note_sent(run)
+            missed.note_sent(run, now)
             sent_seconds.append(second)
-    return sorted(second for second in sent_seconds if second < seconds)
+    return sorted(second for second in sent_seconds if second < end)
 
 
 @pytest.mark.parametrize("beats", [1, 3])
 @pytest.mark.parametrize(("seconds", "interval"), [(20, 1), (59, 1), (45, 30)])
 def test_backoff_does_not_prolong_an_outage(seconds: int, interval: int, beats: int) -> None:
     for seed in range(10):
-        times = sent_after_outage(seconds, interval=interval, seed=seed, beats=beats)
+        times = sent_after_outages(range(seconds), interval=interval, seed=seed, beats=beats)
         assert times == [*range(0, seconds, interval)], seed
+
+
+@pytest.mark.parametrize("interval", [1, 10])
+def test_retry_does_not_join_two_short_outages(interval: int) -> None:
+    for seed in range(10):
+        times = sent_after_outages(range(40), range(50, 95), interval=interval, seed=seed)
+        assert times == [*range(0, 95, interval)], seed
 
 
 @pytest.mark.parametrize(("seconds", "interval"), [(100, 1), (290, 10), (3590, 60)])
 def test_retries_send_only_the_last_time_of_a_long_outage(seconds: int, interval: int) -> None:
     for seed in range(5):
-        assert sent_after_outage(seconds, interval=interval, seed=seed) == [range(0, seconds, interval)[-1]]
+        times = sent_after_outages(range(seconds), interval=interval, seed=seed)
+        assert times == [range(0, seconds, interval)[-1]], seed
+
+
+def test_new_beat_drops_only_the_retries_that_their_backoff_does_not_explain() -> None:
+    age_of_import = (clock.now() - NOW).total_seconds()
+    assert not MissedTimes().has(retry(100 - age_of_import, 8), clock.now())
+    assert MissedTimes().has(retry(130 - age_of_import, 8), clock.now())
 
 
 def test_outage_that_another_beat_has_seen_end_is_not_continued() -> None:
@@ -94,7 +118,7 @@ def test_outage_begins_with_the_first_time_that_was_not_sent() -> None:
 def test_broker_that_took_a_task_ends_the_outage() -> None:
     missed = MissedTimes()
     missed.note_failed(claimed(75), NOW)
-    missed.note_sent(claimed(40))
+    missed.note_sent(claimed(40), NOW)
     assert sent(missed, range(30)) == [*range(30)]
 
 
@@ -110,6 +134,22 @@ def test_manual_run_is_always_sent() -> None:
     assert not MissedTimes().has(
         Claimed(**{name: getattr(old, name) for name in old.__slots__} | {"is_scheduled": False}), NOW
     )
+
+
+def test_task_that_times_out_behind_a_blocked_one_counts_for_the_outage(redis_url: str) -> None:
+    app = Celery("team", broker=redis_url, set_as_current=False)
+    app.conf.update(
+        task_default_queue=uuid4().hex, beat_schedule={"tick": {"task": "team.tick", "schedule": 1}}
+    )
+    runner, unblocked = runner_of(app), Event()
+    runner._submit(unblocked.wait)
+    age_of_import = int((clock.now() - NOW).total_seconds())
+    deadline = clock.monotonic()
+    attempt = Attempt(claimed=claimed(70 - age_of_import), deadline=deadline, lease_end=deadline)
+    outcome = asyncio.run(runner.run(attempt))
+    unblocked.set()
+    assert outcome.failure.reason is Reason.TIMEOUT
+    assert result_of(runner, claimed(10 - age_of_import)).error == MISSED_IN_OUTAGE
 
 
 def test_memory_alarm_multiplies_no_task(
