@@ -66,6 +66,8 @@ def test_arguments_keep_their_order_and_numbers(platform: Platform) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.ci_cases("INFO")
 @pytest.mark.parametrize("level", ["INFO", None])
 def test_function_behaves_as_when_it_is_called_plainly(platform: Platform, tmp_path: Path, level) -> None:
     program = (

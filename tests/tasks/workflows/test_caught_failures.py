@@ -24,6 +24,8 @@ def failed_pipeline(incidents, tag, shape):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.ci_cases("after a plain repair")
 @pytest.mark.parametrize("has_tried", [False, True], ids=["first", "after a plain repair"])
 @pytest.mark.layouts("command", "embedded")  # activities must not be passed on
 def test_only_the_failed_calls_are_repeated_on_request(sharded_incidents, has_tried):

@@ -43,6 +43,8 @@ def inbox(incidents, run_id):
     return [message["name"] for message in messages if message["state"] == "unread"]
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("begun")
 @pytest.mark.parametrize("has_begun", [True, False], ids=["begun", "not begun"])
 def test_messages_and_a_cancellation_survive_two_repairs(incidents, has_begun):
     incidents.worker(**APP)

@@ -80,7 +80,8 @@ def test_console_shows_placeholders_and_the_api_whole_values(incidents):
     assert is_same(json.loads(page("/history.jsonl").splitlines()[0])["data"]["args"][0], ROWS)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_results_that_exceed_one_read_of_the_inbox_all_arrive(incidents):
     worker = incidents.worker(**BULKY)
     run = start(incidents, "collect", 7, MAX_VALUE_BYTES - 2)
@@ -92,7 +93,8 @@ def test_results_that_exceed_one_read_of_the_inbox_all_arrive(incidents):
     assert incidents.outcome(run) == 7 * (MAX_VALUE_BYTES - 2)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.layouts("command")  # of an earlier release
 def test_large_starts_histories_and_steps_pass_between_this_release_and_the_previous_one(incidents):
     path = os.pathsep.join([previous.unpack()["PYTHONPATH"], str(APPS)])

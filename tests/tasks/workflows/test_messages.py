@@ -289,6 +289,8 @@ def test_workflow_can_be_reset_to_an_event(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.ci_cases("False")
 @pytest.mark.parametrize("names_the_end", [False, True])
 def test_reset_continues_after_the_last_event_with_corrected_code(shop: Shop, names_the_end: bool) -> None:
     old = shop.worker()

@@ -77,7 +77,13 @@ def start_release_0_6(incidents: Incidents):
 @pytest.mark.slow
 def test_printed_commands_end_a_batch_and_repeat_nothing_unasked(sharded_incidents: Incidents) -> None:
     chosen = os.environ.get("BATCH_SEEDS")
-    check(sharded_incidents, map(int, chosen.split(",")) if chosen else (*range(20), *FORMER_VIOLATIONS))
+    check(sharded_incidents, map(int, chosen.split(",")) if chosen else (*range(6), *FORMER_VIOLATIONS))
+
+
+@pytest.mark.gate
+@pytest.mark.long
+def test_twenty_batches(sharded_incidents: Incidents) -> None:
+    check(sharded_incidents, range(6, 26))
 
 
 def test_further_batches(sharded_incidents: Incidents, search_seed: int) -> None:
