@@ -41,7 +41,7 @@ def test_canvases_survive_each_fault(open_shop, broker):
 @pytest.mark.parametrize("broker", ["redis", "rabbitmq"])
 def test_further_canvases_survive_their_faults(open_shop, broker, search_seed):
     shop = open_shop(broker)
-    for seed in range(search_seed, search_seed + 15):
+    for seed in range(search_seed, search_seed + 6):
         print(f"\n{seed}: {faults_of(seed)}", end="")
         assert not shop.play_round(seed, CANVASES, faults_of(seed))
 

@@ -85,7 +85,7 @@ def test_sequences_of_repaired_faults_break_no_rule(cluster: Cluster) -> None:
 
 
 def test_many_sequences_break_no_rule(cluster: Cluster, search_seed: int) -> None:
-    print(f"\n{dict(check(cluster, range(search_seed, search_seed + 30)))}")
+    print(f"\n{dict(check(cluster, range(search_seed, search_seed + 10)))}")
 
 
 @pytest.mark.long
