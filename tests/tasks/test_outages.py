@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import psycopg
 import pytest
+from kombu import Connection
 
 from tests.support.databases import Databases, libpq
 from tests.support.patience import eventually
@@ -16,6 +17,7 @@ from tests.support.receiver import Receiver
 from tests.support.table import Table, publisher
 from tocsin.config.settings import Settings
 from tocsin.config.topology import depth
+from tocsin.ids import RunKey
 from tocsin_tasks.app import make_app
 
 Start = Callable[..., Process]
@@ -129,6 +131,15 @@ def test_messages_go_back_to_the_broker_when_the_shard_stays_away(
     assert table.wait(receiver, key, "succeeded", "failed") == "succeeded"
 
 
+def are_delivered(connection: Connection, keys: list[RunKey]) -> bool:
+    """Return whether a worker has received the messages of these runs, so that the broker can redeliver them."""
+    if connection.transport.driver_type != "redis":
+        return not depth(connection, "tocsin.default")
+    # kombu pops a message and then records it. A kill in between loses the message, which only a node sends again.
+    records = b"".join(connection.default_channel.client.hvals("tocsin:unacked")).decode()
+    return all(str(key) in records for key in keys)
+
+
 @pytest.mark.slow
 def test_messages_of_a_dead_worker_go_to_the_next_one(
     broker_url: str, table: Table, receiver: Receiver, start_worker: Start
@@ -147,7 +158,7 @@ def test_messages_of_a_dead_worker_go_to_the_next_one(
         table.conn.execute("LOCK TABLE overflow")  # so the worker keeps the next messages
         for key in keys[2:]:
             publish(key)
-        eventually(lambda: not depth(connection, "tocsin.default"))
+        eventually(lambda: are_delivered(connection, keys[2:]))
         first.kill()
     receiver.release()
     waiting = [key for key in keys if table.read(key) == "queued"]
