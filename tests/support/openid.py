@@ -64,6 +64,8 @@ class OpenIdProvider:
         """Replace the signing key and discard the previous one."""
         self._name = name
         self._key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
+        # Loading a private key validates it, which takes far longer than a signature.
+        self._signing_key = jwt.PyJWK.from_json(RSAAlgorithm.to_jwk(self._key))
 
     def token(self, *, named: bool = True, **claims: Any) -> str:
         """Return a token for a user in the group `billing`; with `named`, its header includes the key ID."""
@@ -76,8 +78,7 @@ class OpenIdProvider:
         }
         times = {"iat": now(), "exp": now() + timedelta(minutes=5)}
         headers = {"kid": self._name} if named else {}
-        key = jwt.PyJWK.from_json(RSAAlgorithm.to_jwk(self._key))
-        return jwt.encode(defaults | times | claims, key, algorithm="RS256", headers=headers)
+        return jwt.encode(defaults | times | claims, self._signing_key, algorithm="RS256", headers=headers)
 
     def _log_in(self, query: str) -> str:
         """Return the address to which the browser returns with a code."""

@@ -113,11 +113,9 @@ def test_hanging_provider_blocks_no_other_request(
         provider.rotate("next")
     provider.answers = "nothing"
     provider.asked.clear()
-    with ThreadPoolExecutor(40) as pool:
-        waiting = [
-            pool.submit(server.get, "/whoami", headers=bearer(provider.token(sub=f"u{number}")))
-            for number in range(40)
-        ]
+    logins = [bearer(provider.token(sub=f"u{number}")) for number in range(40)]
+    with ThreadPoolExecutor(len(logins)) as pool:
+        waiting = [pool.submit(server.get, "/whoami", headers=login) for login in logins]
         assert provider.asked.wait(PATIENCE)
         for path in ("/jobs", "/readyz", "/whoami"):
             assert server.get(path, headers=own).status_code == 200
