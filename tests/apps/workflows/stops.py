@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from itertools import count
+from uuid import UUID
 
 from tocsin import ActivityError, PermanentError, activity, workflow
 from workflows.effects import Ledger
@@ -246,6 +247,19 @@ async def retried_in_code(tag: str, items: list[str], request: str) -> None:
             has_failed |= is_last
     if has_failed:
         raise RuntimeError("items were skipped")
+
+
+@durable
+async def retried_with_recorded_uuid(tag: str) -> None:
+    """Retry with new UUIDs. The first UUID equals its recorded random number, as does one UUID in 64."""
+    number = workflow.random().getrandbits(128)
+    request = UUID(int=number, version=4)
+    if request.hex != f"{number:x}":
+        workflow.continue_as_new(tag)
+    with suppress(ActivityError):
+        await charge(tag, "a", str(request))
+    await charge(tag, "a", str(workflow.uuid4()))
+    await charge(tag, "b", str(workflow.uuid4()))
 
 
 @activity

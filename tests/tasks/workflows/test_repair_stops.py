@@ -204,6 +204,13 @@ def test_failed_try_is_not_repeated_after_a_later_one_has_succeeded(incidents, r
     assert sorted(incidents.ledger("order").lines()) == items
 
 
+def test_recorded_random_number_does_not_turn_the_uuid_of_a_try_into_data(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "retried_with_recorded_uuid")
+    assert repair(incidents, "order", repeatFailed=True) is None
+    assert incidents.ledger("order").lines() == ["a", "b"]
+
+
 def test_failed_try_with_other_arguments_stops_the_repair_if_a_later_one_has_succeeded(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "retried_in_code", ["a", "b"], "number")

@@ -34,7 +34,7 @@ from tocsin.workflows.engine.earlier_calls import OUTCOME, Call, has_effect, out
 from tocsin.workflows.engine.identity import first_run_of
 from tocsin.workflows.engine.repair import REFUSALS
 from tocsin.workflows.engine.repetitions import REPAIR_STOPPED
-from tocsin.workflows.history.event_data import from_json
+from tocsin.workflows.history.event_data import Input, from_json
 from tocsin.workflows.history.events import (
     BY_PARENT,
     ENDINGS,
@@ -184,8 +184,11 @@ def preview(conn: Connection, key: RunKey) -> Preview:
         for seq, request in needed.items()
         if request.call.get("awaited", True) and not outcome_of(request.call)
     }
+    # The keys of `Input` record the code's own random numbers and times, which would then count as data.
     inputs = [
-        step.input.data for step in steps if step.input.kind in (Kind.STARTED, Kind.CONTINUED, *MESSAGES)
+        without(step.input.data, *Input.__optional_keys__)
+        for step in steps
+        if step.input.kind in (Kind.STARTED, Kind.CONTINUED, *MESSAGES)
     ]
     inputs += [event.data for step in steps for event in step.decisions if event.kind is Kind.NOTED]
     return Preview(calls, continued, unreached, first, inputs=inputs)
