@@ -1,4 +1,4 @@
-"""The release gate: other versions, the upgrades and the tests that have once failed, on one commit.
+"""The release gate: other versions, the upgrades, further cases and the tests that have once failed, on one commit.
 
     make release-check [ARGS="--only matrix"]
 

@@ -57,7 +57,8 @@ def test_dead_worker_is_replaced_and_all_stop_together(
     assert wait_for_end([second, third], 0) == []
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_drained_workers_are_not_restarted_and_the_last_stops_the_supervisor(
     database_url: str, redis_url: str, table: Table
 ) -> None:
@@ -86,7 +87,8 @@ def test_none_outlives_a_parent_that_was_killed(two: Process) -> None:
     assert wait_for_end(children, PATIENCE) == []
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str, redis_url: str) -> None:
     env = {
         "TOCSIN_DATABASE_URL": database_url,
@@ -99,8 +101,8 @@ def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str,
         assert "process_restarts_exhausted" in process.text()
 
 
-@pytest.mark.ci_cases("-2")
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("processes", ["1", "2"])
 @pytest.mark.parametrize("given", ["", "7"])
 def test_workers_with_workflows_share_a_hash_seed(

@@ -32,7 +32,8 @@ def _was_repeated(shop: Shop, order: str) -> bool:
     return len(runs) > 1 or runs[0]["status"] != "failed" or runs[0]["attempt"] > 1
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     ["run retry {run}", "run retry --name {order}", "run retry --name {order} --expect 1", "dead redrive {run}",

@@ -19,7 +19,8 @@ def jobs(count: int, timeout: str = "20m") -> str:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_set_of_jobs(platform: Platform, tmp_path: Path) -> None:
     file = tmp_path / "many.tocsin.yaml"
 

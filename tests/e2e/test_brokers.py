@@ -97,6 +97,7 @@ def test_run_whose_message_was_delivered_too_often_is_published_again(
     assert len(receiver.requests()) == 1
 
 
+@pytest.mark.long
 def test_pool_selects_the_worker_and_an_edit_moves_waiting_runs(
     platform: Platform, receiver: Receiver
 ) -> None:

@@ -58,6 +58,8 @@ def test_bundles_of_a_stopped_worker_go_to_another_one(platform, receiver):
     assert len({request.key for request in receiver.requests()}) == len(receiver.requests()) == RUNS
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("rabbitmq_vhost")
 @pytest.mark.slow
 def test_worker_of_the_previous_release_reads_the_bundles(platform, receiver):
     start_worker(platform, **previous.unpack())

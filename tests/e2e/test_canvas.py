@@ -37,7 +37,8 @@ def shop(module_shop, shared_platform):
     return module_shop
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_large_result_arrives_whole_or_fails_once(shop):
     shop.worker(**APP)
     rows, echo = shop.tasks["rows"], shop.tasks["echo"]
@@ -106,7 +107,8 @@ def test_frozen_id_of_a_chord_has_its_result(shop):
     assert shop.start(canvas).result(PATIENCE) == shop.app.backend.get_result(task_id) == [1, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_waiting_tasks_outlast_their_timeout_and_run_once(shop):
     shop.worker(**APP)
     options = {"timeout": "4s", "max_attempts": 1}
@@ -117,7 +119,8 @@ def test_waiting_tasks_outlast_their_timeout_and_run_once(shop):
     assert [shop.executions(case).total() for case in ("retried", "limited")] == [1, 20]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_own_retries_are_multiplied_only_on_request(shop):
     shop.worker(**APP)
     task, no_backoff = shop.tasks["insist"], {"initial": "0s"}
@@ -131,7 +134,8 @@ def test_own_retries_are_multiplied_only_on_request(shop):
     assert shop.counts("default", "requested", "job", "two", "three") == [3, 9, 3, 6, 9]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_large_chord_starts_in_batches_and_can_be_repaired(shop):
     shop.worker(**APP)
     echo, last = shop.tasks["echo"].s(case="members"), BATCH_MESSAGES + 10
@@ -204,7 +208,8 @@ def test_job_builds_the_messages_of_each_run(shop):
     assert sorted(shop.executions("job").values()) == [2, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_steps_pass_no_worker_of_another_app_and_jobs_only_one(shop):
     platform = shop.platform
     shop.worker(**APP).wait_for_line("celery_app_registered")
@@ -281,7 +286,8 @@ def test_pool_processes_that_end_leave_their_reports_to_the_worker(shop):
         worker.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_repair_sends_a_corrected_argument_of_any_type(shop):
     env = {**APP, "TOCSIN_WORKFLOWS": "workflows.celery_steps"}
     first = shop.worker(**env, UPLOAD_PATH="wrong.pdf")
@@ -307,7 +313,8 @@ def test_task_is_one_line_in_a_workflow(shop):
     assert ["'acme'" in record and "{7: (1, 2)}" in record for record in shop.executions("context")] == [True]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_tasks_wait_for_a_process_with_their_app(shop):
     platform = shop.platform
     platform.database.execute("DELETE FROM celery_apps")
@@ -325,6 +332,8 @@ def test_tasks_wait_for_a_process_with_their_app(shop):
     assert ["'billing'" in record for record in shop.executions("routed").elements()] == [True] * 2
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("other0")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "other", [{}, {"TOCSIN_CELERY_APP": "celery_beat.shop_app:app"}, {**APP, "TOCSIN_NAMESPACE": "web"}]

@@ -152,7 +152,8 @@ def test_two_beats_share_an_apps_schedule_and_one_may_die(project: Project) -> N
     assert not list(project.place.glob("celerybeat-schedule*")), "no local schedule file"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_entries_are_added_and_removed_without_touching_other_jobs(project: Project) -> None:
     project.write(ENTRIES)
     assert project.beat().terminate() == 0

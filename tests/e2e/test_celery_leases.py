@@ -114,8 +114,8 @@ def test_tasks_of_a_killed_worker_are_repeated_before_their_timeout(shop):
     assert shop.counts("step", "after-step", "job", "prefetched") == [2, 1, 2, 1]
 
 
-@pytest.mark.slow
-@pytest.mark.ci_cases("rabbitmq-prefork")
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
 def test_slow_tasks_fail_without_a_copy(shop, pool):
     shop.worker(**APP)
@@ -132,6 +132,8 @@ def test_slow_tasks_fail_without_a_copy(shop, pool):
     assert shop.counts("step", "job") == [1, 1]
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("prefork-rabbitmq")
 @pytest.mark.slow
 @ONLY_RABBITMQ
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
@@ -373,7 +375,8 @@ def test_lost_message_is_sent_again_although_its_queue_never_empties(shop, hook)
     assert "the task is lost" in shop.first_step(run)["attempts"][0]["error"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_steps_wait_for_a_worker_with_the_broker_of_their_app(shop):
     with EmbeddedBroker() as broker, shop.celery_worker(CANVAS_BROKER=broker.url):
         shop.worker(TOCSIN_WORKFLOWS="workflows.celery_steps", CANVAS_BROKER=broker.url)
@@ -386,7 +389,8 @@ def test_steps_wait_for_a_worker_with_the_broker_of_their_app(shop):
         assert not topology.depth(connection, "default")
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_hooks_of_two_packages_work_together(shop, tmp_path):
     env = {"PYTHONPATH": f"{install_track(tmp_path / 'track')}:{APPS}", "CANVAS_TWO_PACKAGES": "1"}
     shop.worker(**APP, **env)
@@ -415,9 +419,8 @@ def publish_singly(platform):
                 )
 
 
-@pytest.mark.ci_cases("rabbitmq-new")
 @pytest.mark.gate
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("hook", ["new", "0.5.0"])
 def test_live_canvases_of_release_0_5_end_after_the_upgrade(shop, hook):
     # The hook of 0.5.0 does not report the messages that a monitored worker of 0.5.0 has sent.

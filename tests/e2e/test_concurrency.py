@@ -83,7 +83,8 @@ def test_quota_limits_concurrent_runs_of_a_team(
     assert max(call.at_once for call in receiver.requests()) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_quota_limits_starts_per_minute_and_output_size_of_a_team(
     platform: Platform, receiver: Receiver, tmp_path: Path
 ) -> None:
@@ -129,7 +130,8 @@ def test_newest_run_replaces_one_that_a_worker_has(shared_platform: Platform, re
     assert platform.run(old)["status"] == "cancelled"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_limit_holds_for_all_shards_together(
     sharded: str, shard_urls: list[str], private_broker: str, receiver: Receiver
 ) -> None:

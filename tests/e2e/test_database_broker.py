@@ -97,6 +97,8 @@ def test_worker_of_the_previous_release_gets_the_stored_messages(platform, recei
     assert outcomes(platform, [run]) == {("succeeded", 1)}
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("node")
 @pytest.mark.slow
 @pytest.mark.parametrize("first_to_change", ["node", "worker"])
 def test_change_to_the_database_and_back_misses_no_run(platform, receiver, first_to_change):

@@ -745,6 +745,8 @@ def test_total_outage_names_each_component(doctor: Doctor) -> None:
     assert codes == ["database_unreachable", "broker_unreachable", "coordinator_unreachable"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_clock_that_is_wrong(cluster: Cluster) -> None:
     command = [sys.executable, "-m", "tocsin_cli", "doctor", "-o", "wide"]
     env = {**cluster.env, "LD_PRELOAD": str(FAKETIME.file()), "FAKETIME": "+60s"}

@@ -81,6 +81,8 @@ def compare_in_pool(shop, pool, first, count, monkeypatch):
         compare(shop, range(first, first + count), monkeypatch)
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("forked")
 @pytest.mark.parametrize("pool", POOLS)
 def test_generated_canvases_agree_with_stock_celery(shop, pool, monkeypatch):
     compare_in_pool(shop, pool, 0, 6, monkeypatch)

@@ -23,6 +23,8 @@ COUNT = {"workflow": "workflows.shop.count", "args": [1]}
 STARTS = 60
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("batch-committed")
 @pytest.mark.parametrize("point", ["batch-prepared", "batch-committed"])
 def test_api_killed_in_a_batch_starts_each_workflow_once(
     platform: Platform, receiver: Receiver, point: str

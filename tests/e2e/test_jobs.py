@@ -234,8 +234,8 @@ def test_nodes_share_the_partitions_and_take_over_from_a_dead_one(
     assert len(keys) == len(set(keys)), "a run was executed twice"
 
 
-@pytest.mark.ci_cases("postgres")
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_stopping_a_node_delays_no_run(platform: Platform, receiver: Receiver, coordinator: str) -> None:
     first = platform.node(TOCSIN_COORDINATOR=coordinator)
     platform.node(TOCSIN_COORDINATOR=coordinator)

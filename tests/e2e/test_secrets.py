@@ -95,7 +95,8 @@ def test_value_reaches_its_target_and_stays_nowhere_else(
     assert {name: encodings for name, text in places.items() if (encodings := traces(VALUE, text))} == {}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_sent_secret_stays_masked_after_the_secret_changes(platform: Platform, receiver: Receiver) -> None:
     """The callback, or the response to another worker's poll, arrives after a new value, a deletion or an edit."""
     platform.node()

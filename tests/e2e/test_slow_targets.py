@@ -54,7 +54,8 @@ def test_other_hosts_are_called_while_one_hangs(shared_platform, receiver, hangi
     eventually(lambda: not platform.database.execute("SELECT FROM overflow").rowcount)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_one_host_gets_450_of_the_default_slots(shared_platform, hanging):
     shared_platform.worker()
     hang(shared_platform, hanging, 460, running=450)

@@ -114,7 +114,8 @@ def test_request_belongs_to_its_caller_s_trace(start: Start, collector: Collecto
     assert seen.attributes["tocsin.request"] == answer.headers["request-id"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_ratio_0_keeps_only_failed_and_slow_spans(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:
@@ -145,7 +146,8 @@ def test_ratio_0_keeps_only_failed_and_slow_spans(
     assert flags == {"00"}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_retry_is_a_trace_of_its_own_that_follows_the_first(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:
@@ -158,7 +160,8 @@ def test_retry_is_a_trace_of_its_own_that_follows_the_first(
     assert by_attempt[2].follows == [by_attempt[1].trace] != [by_attempt[2].trace]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_no_spans_are_sent_when_traces_are_off(
     start: Start, collector: Collector, receiver: Receiver
 ) -> None:

@@ -45,7 +45,8 @@ def last_error(code: str, **env: str) -> str:
     return result.stderr.splitlines()[-1]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_workflow_waits_for_a_worker_whose_anyio_it_can_use(platform: Platform, tmp_path) -> None:
     (tmp_path / "flows.py").write_text(WORKFLOWS)
     old = path_with("anyio==4.10.0")

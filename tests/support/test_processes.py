@@ -161,7 +161,8 @@ def test_session_that_leaves_a_process_fails_and_names_it(workers: str, tmp_path
         inner.wait_for_line(r"\d+ sleep 600")
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_process_is_seen_through_a_descriptor_that_select_does_not_know() -> None:
     held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     try:

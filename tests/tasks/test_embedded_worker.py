@@ -30,6 +30,12 @@ def program(platform, *arguments, **env):
     return platform.start([sys.executable, "-m", *arguments], name="application", **variables | env)
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases(
+    "block_is_left_after_the_cleanup_of_activities",
+    "cancelled_run_interrupts_activities_after_the_drain",
+    "failure_is_raised_and_ends_no_process",
+)
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -63,7 +69,8 @@ def test_leases_are_extended_while_the_application_blocks_its_loop(shared_platfo
         assert process.wait() == 0, process.text()
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("variable", "value", "message"),
     [
@@ -102,6 +109,8 @@ assert state() == before
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("kill -9")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True], ids=["SIGTERM", "kill -9"])
 def test_example_ends_its_transfers_after_a_stop_during_an_activity(shared_platform, databases, is_killed):

@@ -110,7 +110,8 @@ def test_pages_are_small_and_need_few_requests(console: Console, places: list[st
         assert size <= SIZE_LIMITS.get(kind, 20_000), f"{url} has {size} bytes"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_exception_of_a_workflow_is_reached_by_keyboard(console: Console) -> None:
     user = User(page := console.open(), "keyboard")
     user.use(page.get_by_role("link", name="order-1043"))
@@ -118,7 +119,8 @@ def test_exception_of_a_workflow_is_reached_by_keyboard(console: Console) -> Non
     user.arrive("from the front page to the line of an exception", 1)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_activity_has_its_name_and_links_to_its_workflow(console: Console) -> None:
     workflow = console.platform.client.get("/workflows/onboarding-c-207").json()["runId"]
     page = console.open(f"runs/{workflow}")

@@ -101,7 +101,8 @@ def test_backfill_whose_number_has_changed_is_not_started(api: Api) -> None:
     assert api.rows("SELECT count(*) FROM backfills") == [(0,)]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_editor_shows_a_concurrent_change_and_keeps_it(console: Console) -> None:
     _, job = console.job("/ok", schedule="0 5 * * *")
     client, page = console.platform.client, console.open(f"jobs/{job}/edit")
@@ -176,7 +177,8 @@ def test_job_is_created_run_with_input_copied_and_deleted(console: Console) -> N
     assert client.get(f"/jobs/name:{name}").status_code == 404
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("kind", EXAMPLE_TASKS)
 def test_example_of_a_new_job_is_valid_and_has_a_page(database_url: str, tmp_path: Path, kind: str) -> None:
     (policy := tmp_path / "policy.yaml").write_text("kubernetes: {teams: {default: [{namespace: reports}]}}")

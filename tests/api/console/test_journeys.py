@@ -134,7 +134,8 @@ def test_failed_run_is_found_explained_and_retried_until_it_succeeds(console: Co
     expect(page.get_by_role("link", name=name)).to_have_count(0)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_run_is_retried_with_another_input(console: Console) -> None:
     task = {"http": {"url": f"{console.receiver.url}/echo", "json": {"zeta": 1, "amount": 1e22}}}
     _, job = console.job("/echo", task=task)
@@ -166,7 +167,8 @@ def test_run_is_retried_with_another_input(console: Console) -> None:
     assert console.platform.client.get(f"/jobs/{job}").json()["version"] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_retry_by_cause_retries_only_failures_with_that_cause(console: Console) -> None:
     name, job = console.job("/status/500")
     runs = [console.platform.trigger(job) for _ in range(12)]

@@ -28,7 +28,8 @@ def settings(database_url: str, redis_url: str) -> Settings:
     return Settings(database_url=database_url, broker_url=redis_url)  # the front page examines the broker
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, monkeypatch) -> None:
     monkeypatch.setattr(summary, "MAX_GROUPS", 2)
     for number in range(7):
@@ -43,7 +44,8 @@ def test_failures_of_more_jobs_than_groups_are_counted_and_retried(api: Api, mon
     )
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("few_jobs", [0, 10], ids=["large team", "small team"])
 def test_failures_of_another_team_hide_none(api: Api, monkeypatch, few_jobs: int) -> None:
     monkeypatch.setattr("tocsin_api.console.page.QUICK_COUNT", 2)

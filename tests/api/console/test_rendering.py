@@ -82,7 +82,8 @@ def test_times_are_in_the_zone_of_the_browser_which_is_named(console: Console) -
     assert page.url.endswith("/ui/runs")
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_operator_sees_the_failure_of_another_team_and_visits_it(
     console: Console, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

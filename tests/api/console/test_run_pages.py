@@ -25,7 +25,8 @@ def _attempts(console: Console, job: str) -> list[int]:
     return [console.platform.wait_for_end(run["runId"])["attempt"] for run in console.platform.runs(job)]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_retry_of_all_leaves_dismissed_failures_out(console: Console) -> None:
     name, job = console.job("/status/422")
     dismissed = _ended_runs(console, job, 3)

@@ -95,6 +95,8 @@ def test_pages_show_one_number_and_filter_the_waiting_runs(console: Console, tmp
     expect(queues.locator("[data-unit=waiting]")).to_have_text(["0", "60", "0", "3"])
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_command_line_shows_the_same_backlog(console: Console) -> None:
     login = {"TOCSIN_API_URL": str(console.platform.client.base_url), "TOCSIN_TOKEN": console.tokens["admin"]}
 

@@ -69,7 +69,8 @@ def _charges(console: Console, order: str) -> int:
     return sum(order in str(request) for request in console.receiver.requests())
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_repair_offers_the_failed_calls_that_it_would_keep(console: Console, worker: None) -> None:
     order = f"order-{uuid4().hex[:8]}"
     body = {"workflow": "workflows.charges.collect_errors", "args": [order], "id": order, "pool": POOL}
@@ -89,7 +90,8 @@ def test_repair_offers_the_failed_calls_that_it_would_keep(console: Console, wor
     assert console.platform.client.get(f"/workflows/{order}").json()["status"] == "succeeded"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_stopped_repair_asks_which_functions_may_run_again(console: Console, worker: None) -> None:
     month, platform = f"payroll-{uuid4().hex[:8]}", console.platform
     body = {"workflow": "workflows.payroll.payroll", "args": [month], "id": month, "pool": POOL}
@@ -240,7 +242,8 @@ def test_waiting_workflow_shows_its_call_line_and_handlers(console: Console, sta
     assert accessibility_faults(page) == []
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_messages_report_their_outcome_and_cancelled_timer_ends(console: Console, start: Start) -> None:
     _, run = start("approve", "invoice-8")
     _described(console, run, "stacks")
@@ -316,7 +319,8 @@ def test_console_command_line_and_client_end_a_backoff(
     assert platform.wait_for_end(run)["status"] == "failed"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["http", "workflow"])
 def test_console_command_line_and_client_start_a_waiting_run(
     console: Console, worker: None, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -419,7 +423,8 @@ def test_workflow_is_started_from_the_form(console: Console, start: Start) -> No
     assert _described(console, name, "args") == ["invoice-10"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_form_starts_a_delayed_workflow_with_a_limit_and_a_context(console: Console, start: Start) -> None:
     name, run = start("approve", "invoice-11")
     console.platform.client.post(f"/workflows/{run}/terminate", json={})
@@ -440,7 +445,8 @@ def test_form_starts_a_delayed_workflow_with_a_limit_and_a_context(console: Cons
     expect(page.locator("#rows tr").first).to_contain_text(re.compile(r"Waiting\s+The end of its delay"))
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["front page", "selection"])
 def test_bulk_retry_continues_workflows(console: Console, failed: tuple[str, str], way: str) -> None:
     order, run = failed
@@ -483,7 +489,8 @@ def test_notification_of_an_old_workflow_leads_to_the_line_and_the_repair(
     platform.client.delete(f"/jobs/{job}?runs=cancel")
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_stuck_workflows_of_a_cause_are_changed_together(console: Console, start: Start) -> None:
     names = [start("onboard", account)[0] for account in ("acme", "globex")]
     client = console.platform.client

@@ -46,6 +46,8 @@ def test_seeds_cover_each_kind_and_fault():
     }
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("rabbitmq-19", "rabbitmq-4", "redis-7")
 @pytest.mark.parametrize(("broker", "seed"), SEEDS)
 def test_schedule_breaks_no_rule(violations, broker, seed):
     assert not violations(schedule := Schedule(seed), broker), str(schedule)

@@ -83,7 +83,8 @@ def test_class_of_the_project_continues_in_another_beat(
         assert {name for (name,) in database.execute(query)} == {f"beat.{name}" for name in times}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_schedule_file_gets_the_last_runs_of_other_beats(
     start_beat: StartBeat, team: Celery, tmp_path: Path
 ) -> None:

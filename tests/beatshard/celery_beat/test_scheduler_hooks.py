@@ -86,7 +86,7 @@ def test_own_messages_do_not_use_the_broker_of_the_app(broker: str, monkeypatch:
     assert not settings_of(Celery(broker=broker, set_as_current=False), needs_database=False).has_broker
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_app_that_applies_the_patches_of_gevent_is_refused(tmp_path: Path) -> None:
     code = "from gevent import monkey; monkey.patch_all()\nfrom celery import Celery\napp = Celery(broker='memory://')"
     (tmp_path / "green.py").write_text(code)

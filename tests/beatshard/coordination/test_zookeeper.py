@@ -133,7 +133,8 @@ def test_first_tick_makes_the_chroot_and_takes_everything(zookeeper: str, make: 
     assert member.zones == {member.node_id: "a"}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_few_packets_to_start_and_one_a_tick_at_rest(own_server: ZooKeeperServer, make: Make) -> None:
     members = [make(f"zookeeper://{own_server.address}") for _ in range(3)]
     before = own_server.received()
@@ -167,7 +168,8 @@ def test_leaving_member_is_replaced_immediately(zookeeper: str, make: Make) -> N
     assert took < SESSION / 2, "the others waited for the end of its session"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_tick_has_seen_every_event_of_before(zookeeper: str, make: Make) -> None:
     leaving, staying = make(zookeeper), make(zookeeper)
     drive([leaving, staying], settled([leaving, staying]))

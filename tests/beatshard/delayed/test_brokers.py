@@ -15,7 +15,8 @@ from tests.support.patience import eventually
 from tocsin.embedded import EmbeddedBroker
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_each_app_gets_its_own_delayed_tasks(database_url: str) -> None:
     with ExitStack() as stack:
         own, *urls = (stack.enter_context(EmbeddedBroker()).url for _ in range(3))

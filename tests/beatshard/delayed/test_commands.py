@@ -29,7 +29,8 @@ def park(shop: Shop, *countdowns: float, name="same", **options) -> list[str]:
     return task_ids
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @only_redis
 def test_lists_are_filtered_and_ordered_by_due_time(shop: Shop):
     late, early, middle = park(shop, 3 * DAY, 600, DAY)
@@ -90,7 +91,8 @@ def test_cancel_send_and_move(shop: Shop):
     assert shop.client.change_delayed_tasks("send", [cancelled]).unchanged == {cancelled: "cancelled"}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @only_redis
 def test_selection_must_be_explicit(shop: Shop):
     (task_id,) = park(shop, DAY)
@@ -150,7 +152,8 @@ def test_deleted_queue_is_declared_again(shop: Shop):
     assert sorted(message.headers["id"] for message in shop.take(3)) == sorted(task_ids)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_task_without_a_queue_fails_without_affecting_others_and_can_be_resent(shop: Shop):
     exchange = Exchange(shop.queue, "topic")
     app = shop.make_app(task_queues=[Queue(shop.queue, exchange, routing_key="mail.#")])

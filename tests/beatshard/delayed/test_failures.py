@@ -78,8 +78,8 @@ def test_node_killed_at_each_step_loses_no_task(own_shop: Shop):
     assert (statuses[later], statuses[revoked]) == ("waiting", "cancelled")
 
 
-@pytest.mark.ci_cases("redis")
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_revocation_behind_a_backlog_stops_a_task_that_is_due(own_shop: Shop):
     shop = own_shop
     revoked_first = "revoked before it is sent"
@@ -108,6 +108,8 @@ def test_confirmed_tasks_are_not_repeated_after_a_database_error(own_shop: Shop,
     assert shop.take(0) == []
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("rabbitmq")
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rabbitmq", "redis"])
 def test_unreachable_shard_holds_up_only_its_tasks(request, kind, sharded, shard_urls, databases):
@@ -124,7 +126,8 @@ def test_unreachable_shard_holds_up_only_its_tasks(request, kind, sharded, shard
         assert runnable(shop.take(len(second) + 1)) == Counter(second)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_revocation_by_stamp_outlasts_an_outage_of_the_database(own_shop: Shop):
     """The failed batch goes behind the revocation, and all tasks are overdue when the database is back."""
     shop, stamp = own_shop, {"stamped_headers": ["order"], "order": "7"}

@@ -422,7 +422,8 @@ def test_round_joins_each_event_once_without_statistics(team: Team) -> None:
     assert [plan["Query Text"] for plan in plans if compared_in_vain(plan["Plan"]) > 40] == []
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_ten_thousand_failures_are_one_message_for_each_cause(team: Team) -> None:
     fail_many_jobs(team, jobs_per_host=500)
     assert sorted((body["title"], body["count"], len(body["jobs"])) for body in team.wait(40)) == [

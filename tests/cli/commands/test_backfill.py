@@ -12,7 +12,8 @@ from tests.support.platform import Platform
 from tests.support.receiver import Receiver
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_backfills_are_changed_by_the_label_of_their_jobs(
     shared_platform: Platform, receiver: Receiver
 ) -> None:

@@ -85,7 +85,8 @@ def test_move_that_is_under_way_is_shown(sharded: str, shard_urls: list[str]) ->
     assert "5 of the partitions are being moved by another process" in err
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_first_half_of_a_spare_s_life(new_database: Callable[..., str]) -> None:
     urls = [new_database(migrated=False) for _ in range(2)]
     both = f"0-1023={urls[0]},spare={urls[1]}"

@@ -38,7 +38,8 @@ def test_celery_app_needs_one_command(tmp_path: Path) -> None:
     assert log == ""
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_every_command_shows_a_run_in_the_zone_of_its_job(dev: Dev) -> None:
     target = re.findall(r"Target +(\S+)", dev.process.text("stdout"))[0]
     schedule = ("--cron", "0 4 1 1 *", "--tz", "Asia/Tokyo")
@@ -54,7 +55,8 @@ def test_every_command_shows_a_run_in_the_zone_of_its_job(dev: Dev) -> None:
         assert set(re.findall(r"JST|UTC", row)) == {"JST"}, command
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_every_command_shows_a_workflow_in_the_zone_of_its_job(dev: Dev, tmp_path: Path) -> None:
     (tmp_path / "osaka.yaml").write_text(
         "name: osaka\nschedule: {cron: 0 4 1 1 *, timeZone: Asia/Tokyo}\n"

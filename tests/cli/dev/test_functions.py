@@ -20,6 +20,8 @@ def module(**jobs: list[str]) -> str:
     return "\n".join(lines)
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_job_of_a_removed_function_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOCSIN_FUNCTIONS", "chores")
     arguments = ("--no-sample", "--data", str(tmp_path / "data"))

@@ -34,6 +34,8 @@ def log_of(table: str, dev: Dev) -> str:
     return dev.cli("run", "logs", run[1]).out
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_crontab_reaches_a_successful_run(tmp_path: Path) -> None:
     server, import_command, apply_command, run_command = commands_under("From a crontab")
     (tmp_path / "backup.sh").write_text("echo backup written")

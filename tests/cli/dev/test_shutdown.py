@@ -27,7 +27,8 @@ def _stop(dev: Dev, number: signal.Signals) -> None:
     assert "succeeded" in dev.process.text("stderr").splitlines()[-1]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_stop_during_the_start(tmp_path: Path) -> None:
     dev = Dev(tmp_path, arguments=("--verbose",)).launch()
     with dev.process:

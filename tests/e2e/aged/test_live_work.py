@@ -101,6 +101,8 @@ def add_runs(bench: Bench, status: str, **job: object) -> list[RunKey]:
     return keys
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_runs_of_many_days_are_sent_renewed_and_reaped(bench: Bench, database_url: str) -> None:
     keys = add_runs(bench, "scheduled")
     bench.conn.execute(

@@ -102,6 +102,8 @@ def test_lists_of_runs_span_all_days(
     assert [queued.runs for queued in backlog.queued(api.db).values()] == [len(AGES)]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_jobs_have_their_last_runs_of_any_age(api: Api, jobs: dict[str, str], settings: Any) -> None:
     last_runs = {job["name"]: job["lastRun"] for job in get(api, "/jobs")["items"]}
     assert last_runs.pop("new") is None
@@ -116,6 +118,8 @@ def test_jobs_have_their_last_runs_of_any_age(api: Api, jobs: dict[str, str], se
     assert django_state.runs_since(settings.shards, since) == {newest.job_id: (newest.scheduled_at, 100)}
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_shared_read_leaves_runs_of_further_days_to_single_reads(api: Api, jobs: dict[str, str]) -> None:
     keys = [parse_run_id(run["runId"]) for run in all_items(api, f"/jobs/{jobs['bad']}/runs")]
 

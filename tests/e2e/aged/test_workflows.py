@@ -126,6 +126,8 @@ def past(api: Api) -> Past:
     return Past(api)
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_live_workflows_of_many_days(past: Past, api: Api) -> None:
     past.now = past.ago(1).replace(hour=23, minute=30)  # their activities may be in the next day
     keys = [past.start(f"live-{age}", age, release="v1" if age % 4 == 1 else None) for age in AGES]

@@ -50,7 +50,8 @@ def test_estimate_follows_the_overlap_policy(tocsin: Deployment, overlap: str, r
     )
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_many_upstream_times_do_not_use_up_the_steps_of_a_backfill(tocsin: Deployment) -> None:
     names = [f"extract-{number}" for number in range(20)]
     for name in names:

@@ -72,6 +72,8 @@ def check(cluster: Cluster, seeds: Iterable[int]) -> Counter[str]:
     return counts
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("broker")
 @pytest.mark.slow
 def test_few_sequences_break_no_rule(cluster: Cluster) -> None:
     counts = check(cluster, range(3))

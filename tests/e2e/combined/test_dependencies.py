@@ -244,6 +244,8 @@ def test_teams_take_turns(tocsin: Deployment, monkeypatch: pytest.MonkeyPatch) -
     assert {wait.namespace for wait in examined} == {"default", "small"}
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("redrive-succeeded")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("repair", "status"), [("none", "scheduled"), ("redrive", "succeeded"), ("backfill", "succeeded")]

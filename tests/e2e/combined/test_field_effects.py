@@ -45,7 +45,8 @@ def calls_of(tocsin: Deployment, job: dict[str, Any]) -> list[Any]:
     return steps
 
 
-@pytest.mark.ci_cases("{}", "{'concurrency': {'overlap': 'skip'}}", "{'concurrency': {'key': 'own'}}")
+@pytest.mark.gate
+@pytest.mark.ci_cases("{}")
 @pytest.mark.slow
 @pytest.mark.parametrize("neighbour", NEIGHBOURS, ids=str)
 def test_field_changes_the_calls_or_is_reported(tocsin: Deployment, neighbour: Any) -> None:

@@ -71,7 +71,8 @@ def test_result_of_python_code_with_nan_is_an_error(platform, name: str) -> None
     assert "is not valid JSON" in failure["error"]
 
 
-@pytest.mark.ci_cases("http", "celery", "workflow", "docker")
+@pytest.mark.gate
+@pytest.mark.ci_cases("http", "celery")
 def test_large_result_is_whole_or_an_error(kind: Kind) -> None:
     sizes = [("€", OUTPUT_LIMIT // 2), ("x", MAX_VALUE_BYTES - 3), ("x", MAX_VALUE_BYTES)]
     *values, failure = results(kind, *(repeating(*size) for size in sizes))

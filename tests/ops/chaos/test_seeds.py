@@ -24,6 +24,7 @@ FAULTS = {
 TIMED = {"late", "unjustified"}
 
 
+@pytest.mark.ci_cases("one")
 @pytest.mark.parametrize(
     ("rabbits", "seeds"),
     [(1, [2]), (0, [3]), pytest.param(1, [1, 2], marks=pytest.mark.long)],

@@ -49,6 +49,8 @@ def run(environment: Path, tmp_path: Path) -> Run:
     return call
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_workflow_is_tested_without_services(run: Run, tmp_path: Path) -> None:
     (tmp_path / "test_orders.py").write_text(TEST)
     result = run("pytest", "--quiet")

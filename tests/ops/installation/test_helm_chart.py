@@ -406,6 +406,8 @@ def test_each_deployment_is_scaled_for_its_pools_and_its_release(database_url: s
                 connection.rollback()
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_backlog_held_by_a_real_quota_adds_no_workers(
     full: Objects, database_url: str, rabbitmq_vhost: str, receiver: Receiver, tmp_path: Path
 ) -> None:
@@ -425,6 +427,8 @@ def test_backlog_held_by_a_real_quota_adds_no_workers(
         platform.wait(lambda: Backlog(platform.database, full).size("default") == 0)
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "workflows", "workers"),
     [

@@ -225,6 +225,8 @@ def _uuid(job: str) -> str:
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_every_dashboard_query_returns_data(cluster: Cluster, receiver: Receiver) -> None:
     spec = importlib.util.spec_from_file_location("dashboard", ROOT / "ops/grafana/dashboard.py")
     assert spec is not None

@@ -60,7 +60,8 @@ def test_killed_worker_s_containers_are_adopted(
     platform.wait(lambda: not engine.containers(label="tocsin.run"))
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_draining_worker_hands_its_containers_over(
     platform: Platform, docker_job: Make, engine: DockerEngine
 ) -> None:

@@ -90,7 +90,8 @@ def test_long_text_leaves_room_for_the_frames_of_all_causes() -> None:
     assert len(text) < TRACEBACK_CHARS
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     worker = shop.worker(**TROUBLES, **CODEC)
     workflow = start(shop, "sums", VALUES.seal("key"))
@@ -108,7 +109,8 @@ def test_traceback_passes_through_the_codec(shop: Shop, monkeypatch: pytest.Monk
         assert "in look_up" in str(client.run(run_id).attempts[0].traceback)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
     shop.worker(**TROUBLES)
     workflow = start(shop, "sums", "key")
@@ -134,7 +136,8 @@ def test_traceback_in_the_last_event_of_a_workflow_is_shown(shop: Shop) -> None:
     assert shop.platform.run(workflow)["attempts"][0]["traceback"] == text
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("codec", ["", "workflows.troubles:other_codec"])
 def test_worker_without_the_key_passes_an_activity_on(shop: Shop, codec: str) -> None:
     shop.worker(**TROUBLES, **CODEC)

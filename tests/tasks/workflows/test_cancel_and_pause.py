@@ -38,7 +38,8 @@ def test_workflow_that_was_paused_before_its_start_waits(incidents: Incidents) -
     assert incidents.outcome(run) == "wired"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("limited_children")
@@ -48,7 +49,8 @@ def test_children_that_wait_for_a_permit_do_not_begin_after_a_cancellation(incid
     assert incidents.ledger("limited_children").lines() == ["begun"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("attempts", [1, 3])
 @pytest.mark.parametrize("request_", ["cancel", "pause"])
 def test_next_local_activity_does_not_begin(incidents: Incidents, request_: str, attempts: int) -> None:
@@ -81,7 +83,8 @@ def test_queued_activities_and_children_wait_while_their_workflow_is_paused(inci
     assert incidents.outcome(run) == ["queued", "wired"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents, is_cancelled: bool) -> None:
     incidents.worker()
@@ -104,7 +107,8 @@ def test_detached_child_does_not_miss_a_concurrent_resume(incidents: Incidents, 
     incidents.platform.wait(lambda: incidents.ledger("order").lines() == ["wired"])
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -> None:
     incidents.worker()
     paused = incidents.start("limited_work", 3, tag="paused")
@@ -118,7 +122,8 @@ def test_paused_workflow_leaves_shared_permits_to_others(incidents: Incidents) -
     assert incidents.count("attempt <> 1") == 0
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_queued_activity_does_not_begin_before_its_workflow_has_read_a_cancellation(
     incidents: Incidents,
 ) -> None:
@@ -164,7 +169,8 @@ def test_workflow_with_an_unknown_name_can_be_cancelled(incidents: Incidents) ->
     assert incidents.outcome(waiting) == "cancelled on request"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["signal", "cancel", "terminate"])
 def test_signal_without_a_handler_stays_unhandled_after_the_end(incidents: Incidents, end: str) -> None:
     incidents.worker()

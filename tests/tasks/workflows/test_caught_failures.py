@@ -68,7 +68,8 @@ def test_reset_names_the_command_that_repeats_the_failed_calls(incidents):
     assert incidents.outcome(run_id.strip()) == "loaded"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_retry_of_many_failures_warns_of_the_calls_that_it_keeps(incidents):
     incidents.worker(TOCSIN_WORKFLOWS="workflows.pipelines")
     env = {"TOCSIN_API_URL": str(incidents.platform.client.base_url)}

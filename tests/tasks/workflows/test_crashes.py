@@ -45,7 +45,8 @@ def _calls(shop: Shop) -> list[str]:
     return [request.path for request in shop.receiver.requests()]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_new_code_is_passed_on_to_workers_that_have_it(shop: Shop) -> None:
     shop.worker()
     shop.worker()
@@ -78,7 +79,8 @@ def test_activity_with_one_attempt_is_never_repeated(shop: Shop) -> None:
     assert _calls(shop) == ["/ok?transfer=1"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_execution_that_died_with_its_worker_counts(shop: Shop) -> None:
     run = _start(shop, "survives", "kill_once")
     assert shop.run_worker_until_it_dies(**NEXT) == 5

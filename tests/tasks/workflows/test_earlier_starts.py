@@ -20,6 +20,8 @@ def greeting(incidents: Incidents, run: str):
     return Values(codec).open(incidents.outcome(run))
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("False")
 @pytest.mark.parametrize("has_codec", [False, True])
 def test_retries_repeat_their_own_starts(incidents: Incidents, has_codec: bool) -> None:
     incidents.worker(**({"TOCSIN_WORKFLOW_CODEC": "workflows.incidents:codec"} if has_codec else {}))

@@ -37,7 +37,8 @@ def test_message_behind_the_last_result_is_received(incidents: Incidents) -> Non
         assert (incidents.outcome(run), incidents.ledger(way).lines()) == (None, ["first", "a", "b"])
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_repair_that_ends_the_workflow_receives_its_messages_and_may_add_a_field(
     incidents: Incidents,
 ) -> None:
@@ -55,7 +56,8 @@ def test_repair_that_ends_the_workflow_receives_its_messages_and_may_add_a_field
     assert [incidents.ledger(tag).lines() for tag in cases] == [["first", "a"], ["a"]]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_step_that_was_given_up_is_rolled_back(incidents: Incidents, application: Application) -> None:
     incidents.worker(**WORKER, SHOP_DATABASE=application.url)
     ways = ("activity", "child", "terminate", "kept")

@@ -72,6 +72,8 @@ def test_messages_and_a_cancellation_survive_two_repairs(incidents, has_begun):
         )
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(
     "is_repaired_first", [False, True], ids=["directly", "after a repair that has not begun"]
 )

@@ -36,6 +36,8 @@ def _continue_cold(incidents: Incidents, steps: int) -> float:
     return seconds
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_cold_worker_continues_a_history_of_several_pages(incidents: Incidents) -> None:
     _continue_cold(incidents, 1100)
@@ -89,6 +91,8 @@ def test_another_worker_stores_the_remainder_of_a_workflow_task(incidents: Incid
     assert incidents.outcome(run) == 700 * 701 // 2
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("cancel-1500")
 @pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.long)])
 @pytest.mark.parametrize("request_", ["terminate", "cancel"])
 def test_fan_out_can_be_ended(incidents: Incidents, request_: str, items: int) -> None:

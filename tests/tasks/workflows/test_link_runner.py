@@ -54,6 +54,8 @@ def test_repair_of_the_parent_repairs_its_failed_child(world: Families) -> None:
     assert world.ledger.lines() == ["reserved"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("is_terminated", [False, True], ids=["live", "terminated"])
 def test_reset_of_the_parent_continues_its_child(world: Families, is_terminated: bool) -> None:
     parent, child = _awaiting(world, on_parent_end="terminate")
@@ -68,6 +70,7 @@ def test_reset_of_the_parent_continues_its_child(world: Families, is_terminated:
 
 
 @pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("has_own_id", [True, False], ids=["workflow_id", "id"])
 def test_reset_of_the_parent_keeps_the_signals_of_a_child_that_has_not_begun(
     world: Families, installation: Installation, has_own_id: bool
@@ -131,6 +134,8 @@ def test_end_of_a_parent_leaves_a_workflow_that_it_only_uses(world: Families) ->
     assert machine.result(PATIENCE) == f"{world.remote_id} runs debian"
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_name_of_a_declared_job_is_refused(world: Families) -> None:
     name = f"{world.tag}-job"
     world.client.create_job({"name": name, "task": {"workflow": {"name": code.machine.name}}})

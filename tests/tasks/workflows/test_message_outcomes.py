@@ -53,7 +53,8 @@ def test_update_that_a_repair_will_deliver_is_not_sent_again(incidents: Incident
     assert incidents.answer("order", "update", "add", id="second") == 2
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> None:
     worker = incidents.worker()
     run = incidents.start("wallet")
@@ -63,13 +64,15 @@ def test_query_or_validator_that_loops_gets_an_error(incidents: Incidents) -> No
     assert "while count * size < 10" in worker.text() or "count += 1" in worker.text()
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_child_that_was_just_started_receives_a_signal(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(incidents.start("signals_its_child")) == "sent"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_every_attempt_receives_the_signal_of_the_start(incidents: Incidents) -> None:
     incidents.worker()
     options = {
@@ -101,7 +104,8 @@ def test_worker_without_the_codec_passes_the_workflow_on(incidents: Incidents) -
     assert "executor" not in " ".join(incidents.ledger("codec").lines())
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_message_with_another_key_is_refused_by_name(incidents: Incidents) -> None:
     incidents.worker(**WITH_CODEC)
     unreadable = Values(ThreadCodec(b"b")).seal(5)

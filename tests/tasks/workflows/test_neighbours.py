@@ -31,7 +31,8 @@ def test_workflows_of_a_process_share_no_values(incidents):
         assert incidents.answer(tag, "update", "whose") == tag
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_children_of_an_activity_behave_as_under_a_plain_program(incidents):
     command = ["nohup", sys.executable, "-m", "tocsin_cli", "worker"]
     with incidents.platform.start(command, name="worker", **incidents.shop.env | MODULE) as worker:
@@ -50,7 +51,8 @@ def test_parallel_activities_are_spread_and_a_single_one_stays_local(incidents):
     assert incidents.count("task_kind = 'activity' AND fired_at > created_at") == 6
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("action", ["signal", "cancel"])
 def test_message_that_has_ended_its_receiver_can_be_repeated(incidents, action):
     incidents.worker(**MODULE, TOCSIN_POOLS="carts")

@@ -28,6 +28,8 @@ def test_retries_continue_until_a_non_retryable_exception(shop: Shop) -> None:
     assert scalar(shop.platform.database, "SELECT count(*) FROM attempts") <= 100
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("2-expected0")
 @pytest.mark.parametrize(("attempts", "expected"), [(2, [3, 1]), (1, "lease_expired")])
 def test_deployment_costs_a_repeatable_activity_no_attempt(shop: Shop, attempts: int, expected: Any) -> None:
     run = start(shop, "copying", attempts)

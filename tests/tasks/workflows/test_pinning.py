@@ -79,6 +79,8 @@ def steps_on(code: str) -> list[str]:
     return [f"{step} {code} on {code}" for step in ("reserve", "charge", f"ship {code}")]
 
 
+@pytest.mark.gate
+@pytest.mark.ci_cases("embedded")
 @pytest.mark.parametrize(
     "layout", ["command", *(pytest.param(name, marks=pytest.mark.slow) for name in LAYOUTS[1:])]
 )
@@ -215,6 +217,7 @@ def test_earlier_and_repaired_workflows_get_the_newest_release_that_fits(release
 
 
 @pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(
     "total", [pytest.param(250, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.long)]
 )
@@ -235,7 +238,8 @@ def test_check_replays_and_moves_every_live_workflow(releases: Deployments, tota
     assert releases.releases()["1"]["canStop"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_move_with_the_code_of_another_release_is_refused(releases: Deployments, tmp_path) -> None:
     releases.deploy("1")
     module = shutil.copytree(APPS / "workflows", tmp_path / "workflows") / "released.py"

@@ -96,7 +96,8 @@ def test_list_keeps_its_order_if_some_starts_have_a_message(door: Door) -> None:
     assert door.lines() == _visits(*range(8))
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_messages_are_kept_and_do_not_start_a_waiting_workflow(door: Door) -> None:
     holder = door.occupy()
     waiting = [door.start("queued"), door.start("delayed", delay="1h", concurrency=None)]
@@ -147,7 +148,8 @@ def test_paused_workflow_keeps_its_place_and_lets_others_pass(door: Door) -> Non
     assert door.lines() == _visits("holder", "second", "paused", "third")
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_waiting_workflow_counts_as_running_for_its_id(door: Door) -> None:
     holder = door.occupy()
     for name, options in (("queued", {}), ("delayed", {"delay": "1h"})):
@@ -163,7 +165,8 @@ def test_waiting_workflow_counts_as_running_for_its_id(door: Door) -> None:
     assert door.lines() == _visits("holder", "queued", "delayed")
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("request_", ["reset", "retry"])
 def test_reset_and_retry_need_a_permit_again(door: Door, request_: str) -> None:
     failed = door.start("failed", signal=("leave", True))

@@ -74,7 +74,8 @@ def start_release_0_6(incidents: Incidents):
     return worker, env | {"TOCSIN_API_URL": url}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_printed_commands_end_a_batch_and_repeat_nothing_unasked(sharded_incidents: Incidents) -> None:
     chosen = os.environ.get("BATCH_SEEDS")
     check(sharded_incidents, map(int, chosen.split(",")) if chosen else (*range(6), *FORMER_VIOLATIONS))

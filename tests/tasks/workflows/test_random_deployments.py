@@ -199,7 +199,8 @@ def check(shop: Shop, application: Application, seeds: Iterable[int]) -> None:
         pytest.fail("\n".join(f"{tag}: {problem}" for tag, problem in problems.items()))
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_thirty_programs(shop: Shop, application: Application) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
     check(shop, application, map(int, chosen.split(",")) if chosen else range(30))

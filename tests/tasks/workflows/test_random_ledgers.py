@@ -57,7 +57,8 @@ def check(
         pytest.fail("\n".join(f"{tag}: {problem}" for tag, problem in problems.items()))
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_no_effect_is_repeated_lost_or_begun_too_late(sharded_incidents: Incidents) -> None:
     chosen = os.environ.get("LEDGER_SEEDS")
     check(sharded_incidents, map(int, chosen.split(",")) if chosen else range(30))
@@ -73,7 +74,8 @@ def test_slow_commits_in_further_programs(sharded_incidents: Incidents, search_s
     check(sharded_incidents, range(first, first + 100), TOCSIN_WORKFLOWS=modules)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_same_work_keeps_its_key_and_other_work_never_gets_it(incidents: Incidents) -> None:
     check(incidents, range(24), IDENTITY_DRIVERS)
 

@@ -213,6 +213,8 @@ class RandomDeployment:
                 self.stopped += 1
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_work_ends_although_every_release_is_stopped_as_soon_as_it_can_be(shop_releases) -> None:
     deploy_and_stop(shop_releases, seed=0, deployments=3)
 

@@ -144,7 +144,8 @@ def _reset_and_let_fail(incidents: Incidents, workflow: str) -> Any:
     return incidents.outcome(run)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(("attempts", "result", "calls"), [(2, "booked", 3), (1, "the bank is down", 1)])
 def test_failure_in_an_earlier_run_is_repaired_by_its_retry_policy(
     incidents: Incidents, attempts: int, result: str, calls: int
@@ -175,7 +176,8 @@ def test_activity_with_one_attempt_that_timed_out_in_an_earlier_run_is_not_tried
     assert incidents.ledger("order").lines() == ["charge"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_activity_that_was_cancelled_by_the_failure_is_executed_again(incidents: Incidents) -> None:
     incidents.worker()
     run = incidents.start("times_out_under_finally", tag="order")
@@ -262,7 +264,8 @@ def test_http_task_keeps_its_idempotency_key(incidents: Incidents) -> None:
     assert len(set(keys)) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_finished_work_with_other_arguments_stops_the_repair(incidents: Incidents) -> None:
     incidents.worker()
     for name in ("changed_amount", "batch_with_new_ids"):
@@ -285,7 +288,8 @@ def test_detached_child_is_reset_separately_and_keeps_its_id(incidents: Incident
     assert incidents.ledger("order").lines() == ["debit", "credit"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_repaired_parent_finds_its_running_detached_child(incidents: Incidents) -> None:
     incidents.worker()
     assert incidents.outcome(_repair(incidents, _fail(incidents, "starts_detached", True))) == 0
@@ -308,7 +312,8 @@ def test_run_is_continued_only_once(incidents: Incidents) -> None:
     assert incidents.ledger("transfer").lines() == ["debit", "credit"]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_child_keeps_the_work_that_it_did_between_two_resets(incidents: Incidents) -> None:
     incidents.worker()

@@ -53,6 +53,8 @@ def test_stop_shows_both_calls_and_the_command_that_continues(incidents):
     assert incidents.ledger("order 7").lines() == ["receipt1", "receipt0,receipt1"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_stop_with_long_arguments_keeps_its_whole_command(incidents):
     incidents.worker(**APP)
     fail(incidents, tag := "order-" + "7" * 150, "summary")
@@ -73,6 +75,8 @@ def test_call_with_one_attempt_runs_again_only_by_its_name(incidents):
     assert incidents.post("/order/reset", event=2, repeat=[SEND])["status"] == 422
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_no_code_sees_a_stop_and_no_end_hides_it(incidents):
     incidents.worker(**APP)
     for shape in ("compensated", "with_handle", "detached", "detached_before_next_chapter"):
@@ -85,6 +89,8 @@ def test_no_code_sees_a_stop_and_no_end_hides_it(incidents):
         assert incidents.ledger(shape).lines() == ["receipt1", "receipt0,receipt1"], shape
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_stop_of_a_child_stops_its_parent(sharded_incidents):
     incidents = sharded_incidents
     incidents.worker(**APP)
@@ -97,6 +103,8 @@ def test_stop_of_a_child_stops_its_parent(sharded_incidents):
         assert incidents.ledger(tag).lines() == ["receipt1", "alert", "receipt0,receipt1"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_stop_waits_for_a_call_in_progress_also_on_another_worker(incidents):
     first_worker = incidents.worker(**APP)
     fail(incidents, "order", "summary", "next_to_other_work")
@@ -114,6 +122,8 @@ def test_stop_waits_for_a_call_in_progress_also_on_another_worker(incidents):
     assert "receipt0,receipt1" not in incidents.ledger("order").lines()
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_repair_is_guarded_after_a_wait_and_shows_no_encrypted_value(incidents):
     env = APP | {"TOCSIN_WORKFLOW_CODEC": "workflows.shop:codec"}
     first_worker = incidents.worker(**env)
@@ -150,6 +160,8 @@ def test_new_work_gets_no_random_id_of_finished_work_also_in_a_second_repair(inc
     assert (sorted(items), len(set(identifiers))) == (["0", "1", "2", "3"], 4)
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("wait", ["call", "sleep"])
 def test_option_for_failed_calls_repeats_no_call_after_an_earlier_reading_of_the_time(incidents, wait):
     incidents.worker(**APP)
@@ -159,6 +171,8 @@ def test_option_for_failed_calls_repeats_no_call_after_an_earlier_reading_of_the
     assert error.endswith("--repeat workflows.stops.pay_checked")
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_new_item_does_not_take_over_the_uuid_of_an_item_that_the_code_leaves_out(incidents, has_failed):
     incidents.worker(**APP)
@@ -178,6 +192,8 @@ def test_finished_items_keep_their_numbers_and_random_ids(incidents):
     assert result == {item: [number, identifier.upper()] for item, number, identifier in rows}
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_finished_items_keep_their_random_numbers_on_another_worker_and_in_a_second_repair(incidents):
     worker = incidents.worker(**APP)
     shapes = ("drawn_first", "drawn_last", "polled", "branched")
@@ -211,6 +227,8 @@ def test_recorded_random_number_does_not_turn_the_uuid_of_a_try_into_data(incide
     assert incidents.ledger("order").lines() == ["a", "b"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_failed_try_with_other_arguments_stops_the_repair_if_a_later_one_has_succeeded(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "retried_in_code", ["a", "b"], "number")
@@ -242,6 +260,8 @@ def test_call_in_progress_keeps_its_key_or_stops_the_repair(incidents, reference
         assert (outcome, items) == (None, ["1", "2", "3"])
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_item_that_looks_like_a_try_runs_by_its_name_and_a_reset_to_an_event_draws_anew(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "resources")
@@ -251,6 +271,8 @@ def test_item_that_looks_like_a_try_runs_by_its_name_and_a_reset_to_an_event_dra
     assert len(set(incidents.ledger("order").lines())) == 4
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_repair_stops_if_nothing_relates_a_number_to_its_item(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "invoices", True)
@@ -258,6 +280,8 @@ def test_repair_stops_if_nothing_relates_a_number_to_its_item(incidents):
     assert len(incidents.ledger("order").lines()) == 2
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_reset_to_the_end_of_a_reused_call_executes_that_call(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "announced")
@@ -270,6 +294,8 @@ def test_reset_to_the_end_of_a_reused_call_executes_that_call(incidents):
     assert incidents.ledger("order").lines() == ["summary", "summary"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_second_reset_before_a_worker_lists_the_calls_of_the_first(incidents):
     worker = incidents.worker(**APP)
     fail(incidents, "order", "long_loop", 2)
@@ -279,6 +305,8 @@ def test_second_reset_before_a_worker_lists_the_calls_of_the_first(incidents):
     assert second["finishedCalls"] == first["finishedCalls"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_child_that_has_succeeded_under_its_id_meanwhile_is_not_repaired(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "parent", True)
@@ -295,6 +323,8 @@ def test_reused_calls_end_in_their_original_order(incidents):
     assert incidents.ledger("order").lines() == ["item2,number1", "item1,number2", "item0,number3"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_item_that_draws_the_uuid_of_another_one_keeps_its_own_call(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "overtaken")
@@ -302,6 +332,8 @@ def test_item_that_draws_the_uuid_of_another_one_keeps_its_own_call(incidents):
     assert incidents.ledger("order").lines() == ["item2,number1", "item1,number2"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_finished_item_keeps_its_uuid_in_whatever_order_the_new_calls_end(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "reversed_checks")
@@ -311,6 +343,8 @@ def test_finished_item_keeps_its_uuid_in_whatever_order_the_new_calls_end(incide
     assert sorted(incidents.ledger("order").lines()) == expected
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "pause"), [("number", 0), ("fraction", 0), ("short", 0.1), ("uuid", 0.1), ("last_of_many", 0.1)]
 )
@@ -324,6 +358,8 @@ def test_item_that_has_overtaken_another_one_keeps_its_random_reference(incident
     assert len(set(references.values())) == 5
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_items_do_not_exchange_random_values_that_their_calls_cannot_tell_apart(incidents):
     incidents.worker(**APP)
     fail(incidents, "order", "overtaken_vouchers")
@@ -331,6 +367,8 @@ def test_items_do_not_exchange_random_values_that_their_calls_cannot_tell_apart(
     assert incidents.ledger("order").lines() == [codes[item] for item in "210"]
 
 
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("chapters", [1, 2])
 def test_corrected_code_does_not_draw_the_number_of_a_finished_item(incidents, chapters):
     incidents.worker(**APP)

@@ -27,6 +27,8 @@ def _approve_too_late(incidents: Incidents) -> str:
     return run
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_expired_limit_of_a_live_workflow_stays_expired_if_the_code_lengthens_it(
     incidents: Incidents,
 ) -> None:
@@ -66,6 +68,8 @@ def test_correction_may_lengthen_the_wait_at_whose_end_the_code_has_raised(incid
     assert incidents.outcome(incidents.post("/order/reset")["runId"]) == "available"
 
 
+@pytest.mark.gate
+@pytest.mark.long
 def test_limit_that_a_repair_has_begun_again_keeps_its_time_in_the_next_reset(incidents: Incidents) -> None:
     incidents.worker()
     assert "KeyError" in incidents.outcome(incidents.start("bug_under_a_limit", tag="order"))

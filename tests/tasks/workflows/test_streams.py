@@ -131,7 +131,8 @@ def test_killed_worker_repeats_only_the_items_of_its_attempt(
     ]  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_worker_that_dies_within_a_large_step_repeats_no_item(shop: Shop, client: Client) -> None:
     worker = shop.worker(**WORKER, TOCSIN_CRASH_AT="part-stored")
     run = client.start_workflow(streaming.wide, 1200)
@@ -208,7 +209,8 @@ def test_test_environment_has_the_stream() -> None:
     assert list(flow.finish().stream) == CHAT
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize(("table", "code"), [("run_logs", "bad_cursor"), ("runs", "not_found")])
 def test_open_reader_gets_an_error_when_a_restore_removes_what_it_has_read(
     shop: Shop, client: Client, table: str, code: str
@@ -225,7 +227,8 @@ def test_open_reader_gets_an_error_when_a_restore_removes_what_it_has_read(
     assert raised.value.code == code
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_position_is_refused_when_a_restore_has_given_its_id_to_another_item(
     shop: Shop, client: Client
 ) -> None:

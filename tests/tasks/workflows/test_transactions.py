@@ -99,7 +99,8 @@ def test_kill_between_commit_and_return_writes_no_row_twice(
     assert sorted(rows) == sorted((f"tag-{number}", entry.id) for number, entry in enumerate(results))
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_django_step_survives_a_repair_and_refuses_an_outer_transaction(
     shared_platform, client, application, env
 ):
@@ -114,7 +115,8 @@ def test_django_step_survives_a_repair_and_refuses_an_outer_transaction(
         client.execute_workflow(nested_booking, wait_timeout=PATIENCE)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_repair_does_not_return_the_step_of_other_arguments(
     shared_platform, client, application, env, tmp_path
 ):
@@ -310,7 +312,8 @@ def test_invalid_starts_write_nothing(client, application):
     assert application.column("SELECT id FROM tocsin_outbox") == []
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_outbox_has_the_size_limit_of_the_api(shared_platform, client, application, monkeypatch):
     def start(id, size):
         body = tocsin.client.payloads.start_request(echo, ("",), {"id": id})[1]

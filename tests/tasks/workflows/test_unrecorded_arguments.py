@@ -94,7 +94,8 @@ def test_repair_gives_each_call_its_own_result(incidents: Incidents, slots: int,
     assert sorted(incidents.ledger("together").lines()) == sorted(texts)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.layouts("command", "embedded")  # needs local activities
 def test_agent_continues_after_its_worker_is_killed(incidents: Incidents) -> None:
     example = {"TOCSIN_WORKFLOWS": "agent", "PYTHONPATH": str(ROOT / "examples")}

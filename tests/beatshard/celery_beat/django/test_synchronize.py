@@ -176,7 +176,8 @@ def test_weekly_task_keeps_its_time_and_runs_once_if_overdue(beat: Beat, task: A
     assert (late.last_run_at.hour, late.total_run_count) == (beat.jobs()["overdue crontab"][4].hour, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_runs_are_counted_once_by_several_beats(beat: Beat, task: Any) -> None:
     row = task("often", every=1, last_run_at=datetime.now(UTC) - 5 * timedelta(seconds=1), total_run_count=40)
     beat.copy()

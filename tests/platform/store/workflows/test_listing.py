@@ -31,7 +31,8 @@ def _fail_with_descendants(world: Workflows, key: RunKey) -> set[RunKey]:
     return {key, failing, sibling, grandchild}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["reset", "retry", "redrive"])
 def test_children_leave_the_failures_with_their_workflow(api: Api, way: str) -> None:
     world = Workflows(api)
@@ -72,7 +73,8 @@ def test_detached_child_stays_until_it_is_reset_itself(api: Api) -> None:
     assert _unsuccessful(api) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.gate
+@pytest.mark.long
 def test_children_of_an_unrepaired_run_stay(api: Api) -> None:
     world = Workflows(api)
     order, dismissed = world.start("order"), world.start("dismissed")

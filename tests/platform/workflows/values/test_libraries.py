@@ -57,7 +57,8 @@ def outcomes(count, **options):
     return {name: counts for line in lines for name, counts in json.loads(line).items()}
 
 
-@pytest.mark.parametrize("count", [15, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("count", [pytest.param(15, marks=pytest.mark.gate), 300])
 def test_messages_of_model_libraries_are_equal_at_each_stop(count):
     by_type = outcomes(count)
     assert by_type == dict.fromkeys(by_type, {"equal": count})  # noqa: RUF024
