@@ -101,8 +101,8 @@ def test_failed_start_stops_the_supervisor_with_its_exit_code(database_url: str,
         assert "process_restarts_exhausted" in process.text()
 
 
-@pytest.mark.gate
-@pytest.mark.long
+@pytest.mark.ci_cases("-2")
+@pytest.mark.slow
 @pytest.mark.parametrize("processes", ["1", "2"])
 @pytest.mark.parametrize("given", ["", "7"])
 def test_workers_with_workflows_share_a_hash_seed(

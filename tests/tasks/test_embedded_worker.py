@@ -30,12 +30,6 @@ def program(platform, *arguments, **env):
     return platform.start([sys.executable, "-m", *arguments], name="application", **variables | env)
 
 
-@pytest.mark.gate
-@pytest.mark.ci_cases(
-    "block_is_left_after_the_cleanup_of_activities",
-    "cancelled_run_interrupts_activities_after_the_drain",
-    "failure_is_raised_and_ends_no_process",
-)
 @pytest.mark.parametrize(
     "scenario",
     [

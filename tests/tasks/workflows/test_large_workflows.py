@@ -91,8 +91,6 @@ def test_another_worker_stores_the_remainder_of_a_workflow_task(incidents: Incid
     assert incidents.outcome(run) == 700 * 701 // 2
 
 
-@pytest.mark.gate
-@pytest.mark.ci_cases("cancel-1500")
 @pytest.mark.parametrize("items", [1500, pytest.param(20_000, marks=pytest.mark.long)])
 @pytest.mark.parametrize("request_", ["terminate", "cancel"])
 def test_fan_out_can_be_ended(incidents: Incidents, request_: str, items: int) -> None:

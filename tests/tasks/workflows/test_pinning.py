@@ -79,8 +79,6 @@ def steps_on(code: str) -> list[str]:
     return [f"{step} {code} on {code}" for step in ("reserve", "charge", f"ship {code}")]
 
 
-@pytest.mark.gate
-@pytest.mark.ci_cases("embedded")
 @pytest.mark.parametrize(
     "layout", ["command", *(pytest.param(name, marks=pytest.mark.slow) for name in LAYOUTS[1:])]
 )
@@ -218,9 +216,7 @@ def test_earlier_and_repaired_workflows_get_the_newest_release_that_fits(release
 
 @pytest.mark.gate
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "total", [pytest.param(250, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("total", [250, 10_000])
 def test_check_replays_and_moves_every_live_workflow(releases: Deployments, total: int) -> None:
     releases.deploy("1", activate=False)
     for first in range(0, total, 250):
