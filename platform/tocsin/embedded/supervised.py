@@ -46,7 +46,6 @@ class SupervisedServer:
         keep_fds: Sequence[int] = (),
     ) -> None:
         self.log = log
-        self._stop_seconds = sum(seconds for _, seconds in stop) + 15
         spec: Spec = {
             "command": [str(part) for part in command],
             "log": str(log),
@@ -102,7 +101,8 @@ class SupervisedServer:
             if stream is not None:
                 with contextlib.suppress(BrokenPipeError):
                     stream.close()
-        self._process.wait(self._stop_seconds)
+        # The supervisor limits its wait for the server, but deleting a large database can take any time.
+        self._process.wait()
 
     def tail(self) -> str:
         """Return the end of the server's log, for error messages."""
