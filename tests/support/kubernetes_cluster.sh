@@ -136,6 +136,8 @@ authentication: {x509: {clientCAFile: $data/tls.crt}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 cgroupDriver: cgroupfs
 cgroupRoot: /$cgroup
+# Above the largest result of a workflow, because the API returns only the newest file of a log.
+containerLogMaxSize: 64Mi
 evictionHard: {memory.available: 50Mi}
 failCgroupV1: false
 failSwapOn: false
