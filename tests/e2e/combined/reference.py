@@ -272,12 +272,13 @@ class Model:
             run = job.runs[at] = Run(job, at, self.now, fired=False)
         else:
             if by != "redrive" and run.kind == "workflow" and run.state != "skipped":  # a new run has no permit
-                run.key, run.origin, run.continues = self.now, by, by == "repair"
+                run.key, run.origin = self.now, by
                 self.permit = None if self.permit is run else self.permit
             run.first = None if run.key == run.at else run.first
             run.all.append(Execution(self.now))
         run.counted, run.is_replaced, run.is_requested = job.overlap != "allow", False, True
         run.request = self.requests = self.now, self.requests[1] + 1
+        run.continues = by == "repair"
         if by == "backfill":
             run.origin, run.is_backfill = by, True
         if by != "repair":
@@ -425,7 +426,7 @@ class Model:
         if self.permit is run and not run.job.is_limited and run.last.started == NEVER:
             self.permit = None
         run.last.state, run.last.sent = state, self.now if state == "queued" else NEVER
-        run.kind, run.pool = run.job.kind if run.kind == "http" or not run.continues else run.kind, run.job.pool
+        run.kind, run.pool = run.kind if run.continues else run.job.kind, run.job.pool
 
     def admit(self, job, arriving, fresh):
         requested, arriving = ([run for run in arriving if run.is_requested == value] for value in (True, False))
@@ -482,7 +483,7 @@ class Model:
                 self.end(run, "failed", "http_status")
             elif run.job.behaviour == "flaky" and run.last.attempts == 1 and run.kind == "http":
                 if run.last.may_retry:
-                    run.last.state, run.retry_at, run.continues = "retry", self.now + RETRY, False
+                    run.last.state, run.retry_at = "retry", self.now + RETRY
                 else:
                     self.end(run, "failed", "http_status")
             else:

@@ -588,6 +588,19 @@ def test_redriven_workflow_that_has_not_begun_follows_an_edit_of_the_kind(tocsin
 
 
 @pytest.mark.slow
+def test_redrive_of_a_failed_repair_follows_an_edit_of_the_kind(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    steps = [
+        sequence.advance,
+        partial(sequence.repair, 0, 1, "fail", "continue"),
+        partial(sequence.edit_execution, "a", "kind", "patch"),
+        partial(sequence.repair, 0, 1, "flaky", "redrive"),
+    ]
+    follow(sequence, steps)
+    assert tocsin.statuses("a") == ["failed", "scheduled"]  # only an HTTP call is flaky
+
+
+@pytest.mark.slow
 def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: Deployment) -> None:
     sequence = Sequence(tocsin, Counter())
     edit = partial(sequence.edit_exclusions, (), None, "apply")
