@@ -601,6 +601,20 @@ def test_redrive_of_a_failed_repair_follows_an_edit_of_the_kind(tocsin: Deployme
 
 
 @pytest.mark.slow
+def test_redriven_workflow_keeps_its_turn_after_an_edit_of_the_limit(tocsin: Deployment) -> None:
+    sequence = Sequence(tocsin, Counter())
+    steps = [
+        sequence.advance,
+        sequence.worker_comes_or_goes,
+        partial(sequence.repair, 0, 1, "hang", "redrive"),
+        sequence.advance,
+        partial(sequence.edit_concurrency, "a", "limit", "patch"),
+    ]
+    follow(sequence, steps)
+    assert tocsin.statuses("a") == ["queued", "waiting"]
+
+
+@pytest.mark.slow
 def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: Deployment) -> None:
     sequence = Sequence(tocsin, Counter())
     edit = partial(sequence.edit_exclusions, (), None, "apply")

@@ -158,6 +158,26 @@ def test_unbegun_run_gives_its_permit_to_a_higher_tier(tocsin, limit, fields):
     ]
 
 
+def test_redriven_workflow_keeps_its_turn_when_it_gives_up_its_permit(tocsin):
+    limit = KEY | {"max": 2}
+    tocsin.job("redriven", None, "fail", tier="batch", concurrency=limit, task=WORKFLOW)
+    tocsin.job("earlier", None, tier="batch", concurrency=limit, task=WORKFLOW)
+    tocsin.job("urgent", None, tier="critical", concurrency=limit)
+    start_runs(tocsin, "redriven", 1)
+    tocsin.has_worker = False
+    start_runs(tocsin, "earlier", 1)
+    tocsin.clock.advance(SECOND)
+    (failed,) = tocsin.on("redriven", "GET", "/runs")["items"]
+    tocsin.request("POST", "/dead-letters/redrive", {"runIds": [failed["runId"]]})
+    tocsin.settle()
+    start_runs(tocsin, "urgent", 2)
+    assert tocsin.statuses("earlier") == tocsin.statuses("redriven") == ["waiting"]
+    urgent, _ = tocsin.on("urgent", "GET", "/runs")["items"]
+    tocsin.request("POST", f"/runs/{urgent['runId']}/cancel")
+    tocsin.settle()
+    assert (tocsin.statuses("earlier"), tocsin.statuses("redriven")) == (["queued"], ["waiting"])
+
+
 def test_run_keeps_its_permit_once_it_has_begun_or_against_its_own_tier(tocsin):
     tocsin.job("begun", None, "hang", tier="batch", concurrency=KEY | {"max": 2})
     for name in ("first", "second"):

@@ -23,9 +23,10 @@ _HELD = (
 
 # A retry is first, because the runs before it may be waiting for its permit.
 _IS_NEXT_RETRY = f"{_IS_RATED_RETRY} AND r.attempt > 0"
-# The scheduled time of an activity or child is that of its workflow, and a redriven workflow keeps its first one.
-_REQUESTED_AT = f"""CASE WHEN {_IS_NEXT_RETRY} THEN 'epoch' WHEN r.own IS NOT NULL THEN r.created_at
-    WHEN r.task_kind = 'workflow' AND r.past_attempts IS NOT NULL AND r.origin <> 'backfill' THEN j.fire_at END"""
+# The place of the run `r` in the queue for permits; NULL stands for its scheduled time. The scheduled time of an
+# activity or child is that of its workflow, and a redriven workflow keeps its first one.
+_REQUESTED_AT = f"""CASE WHEN r.own IS NOT NULL THEN r.created_at
+    WHEN r.task_kind = 'workflow' AND r.past_attempts IS NOT NULL AND r.origin <> 'backfill' THEN {accounts.DUE_AT} END"""
 
 
 def _as_edited(attempt: str) -> str:
@@ -71,7 +72,8 @@ WITH due AS MATERIALIZED (
            OR (r.attempt = j.attempt AND r.reason IN ('handed_over', 'polling', 'sleeping', 'limit')) END
     RETURNING r.partition_id, r.job_id, r.scheduled_at, r.attempt, r.tier, r.task_kind, r.status, {MESSAGE_COLUMNS},
               {accounts.IS_LATE_ON_PURPOSE} OR {accounts.DUE_AT} > r.scheduled_at + interval '1 second' AS is_late,
-              {_LIMIT_KEY} AS limit_key, {_REQUESTED_AT} AS requested_at,
+              {_LIMIT_KEY} AS limit_key,
+              CASE WHEN {_IS_NEXT_RETRY} THEN 'epoch' ELSE {_REQUESTED_AT} END AS requested_at,
               CASE WHEN {_IS_NEXT_RETRY} THEN -1 ELSE {rank_of("r.tier")} END AS rank,
               CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' OR r.started_at IS NOT NULL
                         OR {accounts.WAS_PAUSED} THEN j.fire_at END AS due_at
@@ -172,7 +174,7 @@ WITH unbegun AS MATERIALIZED (
     WHERE r.partition_id = k.partition_id AND r.job_id = k.job_id AND r.scheduled_at = k.scheduled_at
       AND ON_DAYS(r.scheduled_at)
     RETURNING r.partition_id, r.job_id, r.scheduled_at, k.limit_key, {rank_of("r.tier")},
-              CASE WHEN %(to_end)s THEN clock_timestamp() WHEN r.own IS NOT NULL THEN r.created_at END,
+              CASE WHEN %(to_end)s THEN clock_timestamp() ELSE {_REQUESTED_AT} END,
               CASE WHEN r.own IS NOT NULL OR r.task_kind = 'workflow' THEN r.fired_at END
 )
 INSERT INTO gate_queue (partition_id, job_id, scheduled_at, gate, rank, requested_at, due_at)
