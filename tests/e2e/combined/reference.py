@@ -46,6 +46,8 @@ class Run:
         self.counted, self.is_replaced, self.released = fired and job.overlap != "allow", False, None
         self.period, self.first = job.period(at), self.last if fired else None  # while a record has that start
         self.last.waits.append(("late_node", now))
+        # A repair is stored under a new key, and the retention removes the runs of the earlier keys one by one.
+        self.end_by_earlier_key, self.key_by_cause, self.expired_keys = {}, {}, set()
 
     last = property(lambda self: self.all[-1])
     state = property(lambda self: self.all[-1].state)
@@ -272,6 +274,7 @@ class Model:
             run = job.runs[at] = Run(job, at, self.now, fired=False)
         else:
             if by != "redrive" and run.kind == "workflow" and run.state != "skipped":  # a new run has no permit
+                run.end_by_earlier_key[run.key] = run.last.ended
                 run.key, run.origin = self.now, by
                 self.permit = None if self.permit is run else self.permit
             run.first = None if run.key == run.at else run.first
@@ -298,6 +301,7 @@ class Model:
         run.job.release_next(self.now)
 
     def report_end(self, run, cause):
+        run.key_by_cause[cause] = run.key
         self.report(run.job, f"backfill {cause}" if run.is_backfill else cause, run.at, self.now)
 
     def report(self, job, cause, at, since):
@@ -354,7 +358,9 @@ class Model:
             repeats = [run for run in runs if len(run.all) > 1 and run.state not in ENDED]
             return any(run.is_backfill and (run in self.failures() or run in repeats) for run in runs)
         is_over = any(run.at >= at and run.state == "succeeded" and run.last.ended >= since for run in runs)
-        is_gone = at not in job.runs or job.runs[at].last.is_dismissed or job.runs[at].state == "cancelled"
+        failed = job.runs.get(at)
+        is_expired = failed is None or failed.key_by_cause.get(cause) in failed.expired_keys
+        is_gone = is_expired or failed.last.is_dismissed or failed.state == "cancelled"
         return not (is_over or job.paused or job.deleted or (cause not in LOST_TIMES and is_gone))
 
     def node(self):
@@ -539,6 +545,10 @@ class Model:
 
     def retain(self):
         oldest = (self.now - RETENTION - HOUR) // DAY * DAY
+
+        def is_expired(at, ended):
+            return at < oldest and ended <= max(oldest, at + HOUR)
+
         for job in self.jobs.values():
             old = [run for at, run in sorted(job.runs.items()) if at <= self.now - RETENTION / 2]
             is_upstream = any(job.name in other.after and not other.deleted for other in self.jobs.values())
@@ -547,5 +557,7 @@ class Model:
             job.kept = {old[-1].at: old[-1]} if old and old[-1].state in ENDED and is_upstream else job.kept
             job.kept |= failures
             old = [run for run in old if job.deleted or run.at != max(job.runs)]  # the last run stays
-            for run in (run for run in old if run.at < oldest and run.last.ended <= max(oldest, run.at + HOUR)):
+            for run in (run for run in old if is_expired(run.at, run.last.ended)):
                 del job.runs[run.at]
+            for run in job.runs.values():
+                run.expired_keys = {key for key, ended in run.end_by_earlier_key.items() if is_expired(key, ended)}

@@ -615,6 +615,26 @@ def test_redriven_workflow_keeps_its_turn_after_an_edit_of_the_limit(tocsin: Dep
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("how", "is_open"), [("continue", False), ("redrive", True)])
+def test_failure_expires_with_its_run_while_a_repair_waits(
+    tocsin: Deployment, how: str, is_open: bool
+) -> None:
+    """A repair is a new run, whereas a redrive keeps the failed run alive."""
+    sequence = Sequence(tocsin, Counter())
+    steps = [
+        partial(sequence.delete, "b"),
+        partial(sequence.delete, "c"),
+        sequence.advance,
+        sequence.worker_comes_or_goes,
+        partial(sequence.repair, 0, 1, "succeed", how),
+        partial(sequence.outage, 13),
+        sequence.retention,
+    ]
+    follow(sequence, steps)
+    assert ("permanent flows.simulated" in tocsin.open_causes()) == is_open
+
+
+@pytest.mark.slow
 def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: Deployment) -> None:
     sequence = Sequence(tocsin, Counter())
     edit = partial(sequence.edit_exclusions, (), None, "apply")
