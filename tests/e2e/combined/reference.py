@@ -190,7 +190,7 @@ class Model:
             times = [at for at in job.calendar.times if job.cursor < at <= self.now]
             since = min([self.now, *times]) if job.paused else job.cursor
             closed = [at for at in job.calendar.moved if since < at <= self.now]
-            job.gaps |= dict.fromkeys(closed, ("excluded", self.now, job.calendar))
+            job.gaps |= {at: ("excluded", self.now, job.closed_before.get(at, old)) for at in closed}
             job.gaps |= dict.fromkeys(times, (reason, self.now, None))
             job.cursor = self.now
         elif new is not old:

@@ -650,6 +650,26 @@ def test_edit_in_maintenance_keeps_the_due_time_behind_an_excluded_day(tocsin: D
 
 
 @pytest.mark.slow
+def test_day_that_was_recorded_as_excluded_stays_so_after_two_edits(tocsin: Deployment) -> None:
+    """The first edit shifts the day while one of its times waits for the jitter, and the second drops that time."""
+    hours = (0, 6, 12, 18)
+    fields = WORKFLOW_JOB | {"calendar": Calendar(hours, 1, (1,), None), "jitter": reference.HOUR}
+    sequence = Sequence(tocsin, Counter())
+    sequence.create([fields] * 3, list(CREATIONS))
+    for step in (
+        sequence.advance,
+        sequence.advance,
+        sequence.maintenance,
+        partial(sequence.edit_schedule, "a", Calendar(hours, 1, (1,), "next"), "patch"),
+        partial(sequence.edit_schedule, "a", Calendar((12,), 1, (), None), "patch"),
+    ):
+        step()
+        sequence.agree()
+    assert tocsin.why("a", time_of(SLOT))["code"] == "excluded"
+    sequence.teardown()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["queue_one", "allow"])
 def test_queued_run_frees_its_permit_when_its_job_loses_the_limit(tocsin: Deployment, overlap: str) -> None:
     sequence = Sequence(tocsin, Counter())
