@@ -48,15 +48,15 @@ def judge_kept(job: Job, runs: Iterable[Run], expected: set[int]) -> Iterator[To
     if job.kind not in DROPPING:
         return
     for run in runs:
-        if run.origin != "schedule" or run.fired_at is None:
+        if run.origin != "schedule":
             continue
-        if run.fired_at - run.scheduled_us / 1e6 < WINDOW + _ROUGH:
+        if run.created_at - run.scheduled_us / 1e6 < WINDOW + _ROUGH:
             continue
         next_time = min((n for n in expected if n > run.scheduled_us), default=None)
-        newer_was_due = next_time is not None and next_time / 1e6 < run.fired_at - _ROUGH
+        newer_was_due = next_time is not None and next_time / 1e6 < run.created_at - _ROUGH
         if job.kind == "none" or newer_was_due:
             yield (
                 "wrong",
                 run.scheduled_us,
-                f"made {run.fired_at - run.scheduled_us / 1e6:.1f} s late under `{job.kind}`",
+                f"made {run.created_at - run.scheduled_us / 1e6:.1f} s late under `{job.kind}`",
             )

@@ -42,7 +42,7 @@ def _timeline(history: History, finding: Finding) -> list[str]:
         if a.job_id == job_id and near(a.scheduled_us)
     ]
     lines += [
-        (r.fired_at or r.scheduled_us / 1e6, f"run {_time(r.scheduled_us / 1e6)} {r.status} {r.reason}")
+        (r.created_at, f"run {_time(r.scheduled_us / 1e6)} {r.status} {r.reason}")
         for r in history.runs
         if r.job_id == job_id and near(r.scheduled_us)
     ]

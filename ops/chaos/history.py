@@ -75,7 +75,7 @@ class Run:
     reason: str | None
     origin: str
     attempt: int
-    fired_at: float | None
+    created_at: float  # by the database's clock; a retry does not change it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -186,12 +186,12 @@ def _read(cluster: Cluster, workload: Workload, injected: list[Fault], overdue: 
     usurped: list[str] = []
     for database in cluster.databases:
         with psycopg.connect(database.url) as conn:
-            for job, timestamp, status, reason, origin, attempt, fired in conn.execute(
-                "SELECT job_id, scheduled_at, status, reason, origin, attempt, extract(epoch FROM fired_at)::float8 FROM runs"
+            for job, timestamp, status, reason, origin, attempt, created in conn.execute(
+                "SELECT job_id, scheduled_at, status, reason, origin, attempt, extract(epoch FROM created_at)::float8 FROM runs"
             ):
                 runs.append(
                     Run(job_id=job.hex, scheduled_us=micros(timestamp), status=status, reason=reason, origin=origin, attempt=attempt,
-                        fired_at=fired)
+                        created_at=created)
                 )  # fmt: skip
             rows = conn.execute(
                 "SELECT partition_id, node, owner, at FROM chaos_usurped ORDER BY at"

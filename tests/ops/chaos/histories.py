@@ -19,7 +19,7 @@ def arrival(second: float, delay: float = 0.1, attempt: int = 1) -> Arrival:
 
 
 def run(second: float, status: str = "succeeded", **more: object) -> Run:
-    fields = {"reason": None, "origin": "schedule", "attempt": 1, "fired_at": START + second, **more}
+    fields = {"reason": None, "origin": "schedule", "attempt": 1, "created_at": START + second, **more}
     return Run(job_id=JOB, scheduled_us=scheduled_us(second), status=status, **fields)  # type: ignore[arg-type]
 
 

@@ -121,7 +121,7 @@ def dropped(kind: str, *, first: float, last: float, at: float) -> History:
     history.jobs[0].changes[0] = Change("create", EVERY, START + 1, START + 2)
     history.jobs[0].changes[1] = Change("pause", {}, START + 41, START + 42)
     times = [second for second in range(4, 41, 4) if not first <= second <= last]
-    history.runs = [run(t, fired_at=START + (max(t, at) if first <= t <= at else t)) for t in times]
+    history.runs = [run(t, created_at=START + (max(t, at) if first <= t <= at else t)) for t in times]
     history.arrivals = [arrival(t, delay=max(0.0, at - t if first <= t <= at else 0.0) + 0.1) for t in times]
     history.gaps = [Gap(job_id=JOB, first=scheduled_us(first), last=scheduled_us(last), recorded=START + at)]
     history.faults = [fault("outage", first - 1, at - 1, "all")]
@@ -157,7 +157,7 @@ def test_running_a_time_that_must_be_dropped_is_a_violation(kind: str) -> None:
     history = dropped(kind, first=8, last=24, at=25)
     history.gaps = []
     missing = [8, 12, 16, 20, 24]
-    history.runs += [run(second, fired_at=START + 25) for second in missing]
+    history.runs += [run(second, created_at=START + 25) for second in missing]
     history.arrivals += [arrival(second, delay=25.1 - second) for second in missing]
     assert verdicts(history) == {"wrong"}
 
