@@ -10,15 +10,19 @@ import signal
 import time
 from uuid import uuid4
 
+import psycopg
+
 from chaos import server_faults
 from chaos.cluster import WORKER_SLOTS, Cluster, Shape
 from chaos.history import Fault, instant
 from chaos.scene import GUEST, Break, Scene
+from tests.support.databases import scalar
 from tests.support.receiver import Receiver
 from tests.support.services import FAKETIME
 from tocsin import Client
 
-_ARRIVAL_SECONDS = 4.0  # in which the runs of a hanging target become due
+# Each has one run per second. Creating a job for every run would overload a small machine and delay other jobs.
+_HANGING_JOBS = 100
 
 
 def _kill(role: str) -> Break:
@@ -133,21 +137,25 @@ def _hanging_target(scene: Scene) -> str:
     count = (WORKER_SLOTS + 50) * len(scene.members("worker"))
     log = scene.cluster.directory / f"hanging-{uuid4().hex[:8]}.jsonl"
     with Receiver(log) as target, Client(scene.cluster.api_url, timeout=60) as client:
-        first, task = time.time() + 3, {"http": {"url": f"{target.url}/hold"}}
-        jobs = [
-            {"name": f"{log.stem}-{number}", "task": task, "schedule": {"at": instant(at).isoformat()}}
-            for number in range(count)
-            for at in [first + _ARRIVAL_SECONDS * number / count]
-        ]
-        for start in range(0, count, 500):
-            client.request(
-                "POST", "/jobs/apply", {"jobs": [{"job": job} for job in jobs[start : start + 500]]}
-            )
-        scene.stop.wait(first + _ARRIVAL_SECONDS - time.time())
+        end = time.time() + 1 + count / _HANGING_JOBS
+        schedule = {"every": "1s", "end": instant(end).isoformat()}
+        job = {"task": {"http": {"url": f"{target.url}/hold"}}, "schedule": schedule}
+        jobs = [{"job": {"name": f"{log.stem}-{number}", **job}} for number in range(_HANGING_JOBS)]
+        client.request("POST", "/jobs/apply", {"jobs": jobs})
+        scene.stop.wait(end - time.time())
         scene.hold()
         target.release()
-        target.wait_for(lambda request: request.path == "/hold", count=count)
+        target.wait_for(lambda request: request.path == "/hold", count=_count_runs(scene.cluster, log.stem))
     return ""
+
+
+def _count_runs(cluster: Cluster, job_prefix: str) -> int:
+    query = "SELECT count(*) FROM runs JOIN jobs USING (job_id) WHERE starts_with(name, %s)"
+    count = 0
+    for database in cluster.databases:
+        with psycopg.connect(database.url) as conn:
+            count += scalar(conn, query, job_prefix)
+    return count
 
 
 def _nothing(scene: Scene) -> str:
