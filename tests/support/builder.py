@@ -24,6 +24,11 @@ from tocsin.store.triggers.plans import PlanCache
 TASK = {"http": {"url": "http://127.0.0.1:1/"}}
 
 
+def hourly_from(anchor: datetime) -> dict[str, Any]:
+    """Return a schedule whose next time is an hour after `anchor`; that of `@hourly` may be a second away."""
+    return {"everySec": 3600, "anchor": anchor.isoformat()}
+
+
 @dataclass
 class Bench:
     """A connection, a plan cache and the partitions owned by the test's node."""

@@ -14,7 +14,7 @@ from beatshard.firing import ownership, scan_cursor
 from beatshard.firing.shard_loop import ShardLoop
 from beatshard.publishing.publisher import Batch, Confirmed
 from beatshard.services.service_levels import ServiceLevels
-from tests.support.builder import Bench
+from tests.support.builder import Bench, hourly_from
 from tests.support.databases import scalar
 from tests.support.patience import PATIENCE
 from tocsin.clock import monotonic
@@ -488,7 +488,8 @@ def test_breaches_are_found_in_the_partitions_of_the_node(stage: Stage) -> None:
 
 
 def test_burst_is_not_read_again_until_it_is_fired(stage: Stage) -> None:
-    job = stage.bench.job(stage.bench.now() + timedelta(hours=1), schedule="@hourly")
+    now = stage.bench.now()
+    job = stage.bench.job(now + timedelta(hours=1), schedule=hourly_from(now))
     stage.give(job)
     loop = stage.loop()
     loop.run_once(monotonic())
@@ -505,13 +506,14 @@ def test_burst_is_not_read_again_until_it_is_fired(stage: Stage) -> None:
 
 
 def test_woken_loop_reads_only_new_triggers_and_forgets_no_other(stage: Stage) -> None:
-    soon = stage.bench.now() + timedelta(seconds=50)
-    known, new = (stage.bench.job(at, schedule="@hourly") for at in (soon, soon + timedelta(hours=1)))
+    now = stage.bench.now()
+    soon, due = now + timedelta(seconds=50), now - timedelta(seconds=1)
+    known = stage.bench.job(soon, schedule=hourly_from(soon))
+    new = stage.bench.job(due + timedelta(hours=1), schedule=hourly_from(due))
     stage.give(known, new)
     loop = stage.loop(look_ahead=60, poll_interval=10)
     loop.run_once(began := monotonic())
     with connect(stage.url) as writer, writer.transaction():
-        due = stage.bench.now() - timedelta(seconds=1)
         writer.execute(
             "UPDATE triggers SET fire_at = %s, scheduled_at = %s WHERE job_id = %s", (due, due, new)
         )
@@ -528,7 +530,8 @@ def test_large_burst_is_planned_in_batches(stage: Stage, monkeypatch: pytest.Mon
     monkeypatch.setattr("tocsin.store.triggers.firing.MAX_PLANS_AHEAD", 1)
     past = stage.bench.now() - timedelta(seconds=5)
     jobs = [
-        stage.bench.job(past + timedelta(hours=1, seconds=number), schedule="@hourly") for number in range(3)
+        stage.bench.job(past + timedelta(hours=1, seconds=number), schedule=hourly_from(past))
+        for number in range(3)
     ]
     stage.give(*jobs)
     loop = stage.loop()

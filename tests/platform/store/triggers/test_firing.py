@@ -10,7 +10,7 @@ from uuid import UUID, uuid4
 import pytest
 
 from tests.platform.store.calls import after_commit
-from tests.support.builder import Bench
+from tests.support.builder import Bench, hourly_from
 from tests.support.run_states import STATE_COLUMNS, state_values
 from tocsin import schedules
 from tocsin.ids import partition_of
@@ -25,6 +25,11 @@ MINUTE = timedelta(minutes=1)
 
 def fire_all(bench: Bench) -> Any:
     return fire(bench.conn, bench.plans, bench.owned, limit=1000)
+
+
+def due_job(bench: Bench) -> UUID:
+    scheduled_at = bench.now() - timedelta(seconds=1)
+    return bench.job(scheduled_at, schedule=hourly_from(scheduled_at))
 
 
 def test_due_trigger_becomes_a_queued_run_and_moves_on(bench: Bench) -> None:
@@ -68,8 +73,7 @@ def test_two_scheduled_times_of_one_job_never_make_one_run_twice(bench: Bench) -
 
 
 def test_trigger_of_an_older_version_is_dropped(bench: Bench) -> None:
-    scheduled_at = bench.now() - timedelta(seconds=1)
-    job = bench.job(scheduled_at, schedule="@hourly")
+    job = due_job(bench)
     bench.conn.execute("UPDATE jobs SET version = 2")
     done = fire_all(bench)
     assert (done.runs, done.stale) == ([], 1)
@@ -78,7 +82,7 @@ def test_trigger_of_an_older_version_is_dropped(bench: Bench) -> None:
 
 def test_trigger_of_a_newer_version_is_left_for_the_next_look(bench: Bench) -> None:
     """As when an edit commits between the statement's snapshot and its row lock."""
-    job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    job = due_job(bench)
     bench.conn.execute("UPDATE triggers SET job_version = 2")
     done = fire_all(bench)
     assert (done.runs, done.stale) == ([], 0)
@@ -87,14 +91,14 @@ def test_trigger_of_a_newer_version_is_left_for_the_next_look(bench: Bench) -> N
 
 @pytest.mark.parametrize("column", ["paused = true", "deleted_at = clock_timestamp()"])
 def test_paused_or_deleted_job_does_not_fire(bench: Bench, column: str) -> None:
-    job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    job = due_job(bench)
     bench.conn.execute(f"UPDATE jobs SET {column}")
     assert fire_all(bench).runs == []
     assert bench.runs(job) == []
 
 
 def test_stale_epoch_changes_nothing(bench: Bench) -> None:
-    job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    job = due_job(bench)
     partitions.acquire(bench.conn, [partition_of(job)], "another")
     done = fire_all(bench)
     assert done.fenced == [partition_of(job)]
@@ -103,7 +107,7 @@ def test_stale_epoch_changes_nothing(bench: Bench) -> None:
 
 
 def test_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: Bench) -> None:
-    job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    job = due_job(bench)
     partition = partition_of(job)
     kept = bench.owned[partition]
     stale = bench.take(partition, node="of a future that never was")
@@ -116,7 +120,7 @@ def test_epoch_is_new_even_to_a_database_that_has_forgotten_the_last(bench: Benc
 
 
 def test_takeover_waits_for_the_firing_transaction_and_sees_its_runs(bench: Bench, database_url: str) -> None:
-    job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    job = due_job(bench)
 
     def take_over() -> list[UUID]:
         with connect(database_url) as other:
@@ -127,7 +131,7 @@ def test_takeover_waits_for_the_firing_transaction_and_sees_its_runs(bench: Benc
 
 
 def test_locked_trigger_is_skipped_and_fired_after_the_edit(bench: Bench, database_url: str) -> None:
-    job = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    job = due_job(bench)
     with connect(database_url, autocommit=False) as editor:
         editor.execute("SELECT FROM triggers FOR UPDATE")
         assert fire_all(bench).runs == []
@@ -157,7 +161,7 @@ def test_cancelled_run_is_not_sent_by_its_trigger(bench: Bench) -> None:
 
 
 def test_takeover_publishes_only_runs_beyond_the_watermark(bench: Bench) -> None:
-    first = bench.job(bench.now() - timedelta(seconds=1), schedule="@hourly")
+    first = due_job(bench)
     partition = partition_of(first)
     done = fire_all(bench)
     assert len(partitions.unpublished(bench.conn, partition).runs) == 1
@@ -232,7 +236,7 @@ def test_spec_that_cannot_be_read_stops_only_its_own_jobs(bench: Bench) -> None:
     scheduled_at = bench.now() - timedelta(seconds=1)
     broken = bench.job(scheduled_at, schedule="@hourly")
     bench.conn.execute('UPDATE specs SET spec = \'{"schedule": {"cron": "of another age"}}\'')
-    sound = bench.job(scheduled_at, schedule="@daily")
+    sound = due_job(bench)
     assert [run.job_id for run in fire_all(bench).runs] == [sound]
     assert bench.runs(broken) == []
     assert len(bench.triggers(broken)) == 1
