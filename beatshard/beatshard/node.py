@@ -185,6 +185,7 @@ class Node:
         self._stopping = threading.Event()
         self._ready = False
         self._failures = 0  # failed ticks in a row
+        self._down_loops: set[ShardLoop] = set()  # at the last tick
         self._withdrawal = Withdrawal(monotonic())
 
     def run_forever(self) -> None:
@@ -238,6 +239,7 @@ class Node:
             )
         if self.coordinator.held() != before or self.coordinator.surplus():
             self._wake_all()
+        self._report_recovered_shards()
         if not self._ready and self._settled():
             self._ready = True
             owned = sum(loop.owned for loop in self.loops)
@@ -299,6 +301,13 @@ class Node:
     def _wake_all(self) -> None:
         for loop in self.loops:
             loop.wake()
+
+    def _report_recovered_shards(self) -> None:
+        """Keep the pauses that the services' items have built up during an outage from prolonging it."""
+        were_down, self._down_loops = self._down_loops, {loop for loop in self.loops if loop.down}
+        if were_down - self._down_loops:
+            for service in self.services:
+                service.note_recovery()
 
     def _settled(self) -> bool:
         return (

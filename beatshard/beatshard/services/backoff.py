@@ -38,6 +38,13 @@ class Backoff[K: Hashable]:
         """End the item's series of pauses."""
         self._pauses.pop(key, None)
 
+    def shorten(self) -> None:
+        """Make each pause as short as a first one. For `oldest`, its series continues."""
+        self._pauses = {
+            key: _Pause(pause.since, self._first, pause.until - pause.length + self._first)
+            for key, pause in self._pauses.items()
+        }
+
     def prune(self) -> None:
         """Forget the items that were not tried again long after their pause: they no longer exist."""
         limit = clock.monotonic() - 2 * self._longest

@@ -60,6 +60,7 @@ class PeriodicService(ABC):
         self._failures: Backoff[str] = Backoff()
         self._in_progress: tuple[float, str] | None = None  # start and name of the current item
         self._woken = threading.Event()
+        self._shard_recovered = threading.Event()
         self._stopping = threading.Event()
         self.thread = WatchedThread(target=self._run, name=name, daemon=True)
 
@@ -74,6 +75,9 @@ class PeriodicService(ABC):
 
         `item` names the item in logs and findings, and must be the same in each round.
         """
+        if self._shard_recovered.is_set():
+            self._shard_recovered.clear()
+            self._failures.shorten()
         if self._stopping.is_set() or not self._failures.is_due(item):
             return None
         outer = self._in_progress
@@ -105,6 +109,10 @@ class PeriodicService(ABC):
         failing = Stall(*(self._failures.oldest() or (0.0, "")))
         current = self._in_progress
         return max(failing, Stall(clock.monotonic() - current[0], current[1])) if current else failing
+
+    def note_recovery(self) -> None:
+        """Try the failed items again soon, because a shard that was down responds; any thread."""
+        self._shard_recovered.set()
 
     def wake(self) -> None:
         """Start the next round immediately; any thread."""

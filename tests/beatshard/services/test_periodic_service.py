@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from sqlalchemy import make_url
 
+from beatshard.node import Node
 from beatshard.services.periodic_service import PeriodicService
 from beatshard.services.stalls import StallReporter
 from tests.support.builder import Bench
+from tests.support.patience import eventually
+from tests.support.relay import Relay
 from tocsin import clock
 from tocsin.config.settings import Settings
 from tocsin.diagnosis import databases
@@ -61,6 +66,31 @@ def test_failing_item_pauses_longer_each_time_and_delays_no_other(
     assert service.succeeded == 100
     assert caplog.messages == ["service_delayed service=statements item=bad error=division by zero"] * 8
     assert service.stall == (91, "bad")
+
+
+def test_end_of_an_outage_shortens_the_pauses_but_no_stall(service: Statements, database_url: str) -> None:
+    url = make_url(database_url)
+    with Relay(url.port) as relay, ExitStack() as stack:
+        node = Node(Settings(database_url=url.set(port=relay.port).render_as_string(hide_password=False)))
+        node.services.append(service)
+        (loop,) = node.loops
+        loop.thread.start()
+        stack.callback(node.coordinator.close)
+        stack.callback(loop.thread.join)
+        stack.callback(loop.stop)
+
+        relay.lead_to(1)
+        relay.cut()
+        eventually(lambda: loop.down)
+        node.tick()
+        service.run_for(40)
+        relay.lead_to(url.port)
+        eventually(lambda: not loop.down)
+        for _ in range(10):
+            node.tick()
+            service.run_for(1)
+    assert service.tried["bad"] == [0, 1, 3, 7, 15, 31, 40, 42, 46]
+    assert service.stall == (46, "bad")
 
 
 def test_stall_ends_when_its_item_no_longer_exists(service: Statements) -> None:
