@@ -16,6 +16,7 @@ from chaos import server_faults
 from chaos.cluster import WORKER_SLOTS, Cluster, Shape
 from chaos.history import Fault, instant
 from chaos.scene import GUEST, Break, Scene
+from chaos.times import settled_at
 from tests.support.databases import scalar
 from tests.support.receiver import Receiver
 from tests.support.services import FAKETIME
@@ -212,8 +213,11 @@ def run(scene: Scene, names: list[str], until: float, calm: float) -> list[Fault
     for name in names:
         if scene.stop.wait(calm * scene.dice.uniform(0.5, 1.5)) or time.monotonic() > until:
             break
-        start = time.time()
         kind, _, scene.target = name.partition(":")
+        if kind == "hanging-target":
+            # An earlier fault would excuse the delays that this one must not cause, and compete for the cores.
+            scene.stop.wait(settled_at(injected_faults) - time.time())
+        start = time.time()
         target = (_nothing if kind == "none" else FULL[kind])(scene)
         injected_faults.append(Fault(kind=kind, target=target, start=start, end=time.time()))
         print(f"    {kind} {target} {injected_faults[-1].end - start:.1f} s", flush=True)

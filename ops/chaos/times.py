@@ -89,6 +89,11 @@ def concerning(history: History, job_id: str, *, uses_services: bool = False) ->
     ]
 
 
+def settled_at(faults: Iterable[Fault]) -> float:
+    """Return the time at which the reach of all faults has ended."""
+    return max((fault.end + REACH[fault.kind] for fault in faults), default=0.0)
+
+
 def near_fault(faults: Iterable[Fault], since: float, until: float) -> bool:
     """Return whether a fault or its reach overlaps [since, until]."""
     return any(fault.start <= until and since <= fault.end + REACH[fault.kind] for fault in faults)

@@ -17,7 +17,7 @@ from chaos.cluster import Cluster, Shape, count_in_logs, found_in_logs
 from chaos.history import Arrival, Ended, Fault, Gap, History, Run, micros
 from chaos.judge import Finding, judge
 from chaos.scene import Scene
-from chaos.times import REACH, lateness, recovery
+from chaos.times import lateness, recovery, settled_at
 from chaos.workload import Workload
 from tests.support.databases import truncate
 from tocsin.ids import parse_run_id
@@ -56,11 +56,6 @@ def run(cluster: Cluster, options: Options) -> tuple[History, list[Finding], dic
     return history, findings, figures
 
 
-def _settled(injected: list[Fault]) -> float:
-    """Return the time at which the reach of all faults has ended."""
-    return max((fault.end + REACH[fault.kind] for fault in injected), default=0.0)
-
-
 def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, dict[str, Any]]:
     rng = random.Random(options.seed * 7919)
     fenced = _fenced(cluster)
@@ -89,7 +84,7 @@ def _live(cluster: Cluster, options: Options, began: float) -> tuple[History, di
         stop.set()
     if workload.failed:
         raise RuntimeError(f"calls were refused: {workload.failed[:5]}")
-    time.sleep(max(0.0, _settled(injected) - time.time()) + options.settle)
+    time.sleep(max(0.0, settled_at(injected) - time.time()) + options.settle)
     workload.finish(upstream=False)
     _wait_released(cluster, options.quiet)
     workload.finish(upstream=True)
