@@ -74,13 +74,12 @@ def test_end_of_an_outage_shortens_the_pauses_but_no_stall(service: Statements, 
         node = Node(Settings(database_url=url.set(port=relay.port).render_as_string(hide_password=False)))
         node.services.append(service)
         (loop,) = node.loops
+        relay.lead_to(1)
         loop.thread.start()
         stack.callback(node.coordinator.close)
         stack.callback(loop.thread.join)
         stack.callback(loop.stop)
 
-        relay.lead_to(1)
-        relay.cut()
         eventually(lambda: loop.down)
         node.tick()
         service.run_for(40)
