@@ -165,10 +165,9 @@ def next_number(tag: str) -> str:
     return str(len(numbers.lines()))
 
 
-@durable
-async def invoices(tag: str, checks_first: bool = False) -> dict[str, list[str]]:
+async def _send_invoices(tag: str, item_count: int, checks_first: bool = False) -> dict[str, list[str]]:
     """Send each item with a number and a random ID, and return these."""
-    checks = [check(tag, item) for item in range(4)]
+    checks = [check(tag, item) for item in range(item_count)]
     if checks_first:
         checks = [asyncio.ensure_future(call) for call in checks]
         await asyncio.wait(checks)
@@ -185,6 +184,22 @@ async def invoices(tag: str, checks_first: bool = False) -> dict[str, list[str]]
     if errors:
         raise ExceptionGroup("items have failed", errors)
     return sent
+
+
+@durable
+async def invoices(tag: str, checks_first: bool = False) -> dict[str, list[str]]:
+    return await _send_invoices(tag, 4, checks_first)
+
+
+@durable
+async def invoices_after_summary(tag: str) -> None:
+    """Fail with the error of a check before the invoices, whose own errors are ignored."""
+    (receipt,) = await asyncio.gather(check(tag, 4), return_exceptions=True)
+    await do(f"{tag}-summary", str(receipt))
+    with suppress(ExceptionGroup):
+        await _send_invoices(tag, 2)
+    if isinstance(receipt, BaseException):
+        raise receipt
 
 
 @durable

@@ -192,6 +192,15 @@ def test_finished_items_keep_their_numbers_and_random_ids(incidents):
     assert result == {item: [number, identifier.upper()] for item, number, identifier in rows}
 
 
+def test_finished_item_keeps_its_number_after_a_repair_that_has_not_reached_it(incidents):
+    incidents.worker(**APP)
+    fail(incidents, "order", "invoices_after_summary")
+    assert "the repair stopped" in repair(incidents, "order")
+    assert repair(incidents, "order", repeatFailed=True, repeat=["workflows.incidents.do"]) is None
+    rows = [line.split(",") for line in incidents.ledger("order").lines()]
+    assert [row[:2] for row in rows] == [["1", "1"], ["0", "2"]]
+
+
 @pytest.mark.gate
 @pytest.mark.long
 def test_finished_items_keep_their_random_numbers_on_another_worker_and_in_a_second_repair(incidents):

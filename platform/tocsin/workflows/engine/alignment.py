@@ -42,6 +42,7 @@ def align(
     """Return the script with `ownSeeds` and the order of its ambiguous calls, and the `uuids` of the repair."""
     if not any(map(may_have_effect, script["calls"])):
         return script, {}
+    script = _with_leaders(script)
     ways = []
     if _has_draws_after_failure(script):
         ways.append(_with_order(_with_redraws(script, run_id), rehearse))
@@ -94,9 +95,11 @@ def _uuids_of(call: Call) -> set[UUID]:
 
 def _with_order(script: ScriptData, rehearse: Callable[[ScriptData], Forecast]) -> _Rehearsed:
     forecast = rehearse(script)
-    predecessors = _Predecessors(script, forecast)
+    unreached = {call["runId"]: call for call in script["calls"] if call in forecast.unreached}
     ambiguous = forecast.ambiguous_calls()
-    calls = [predecessors.added_to(call) if call["runId"] in ambiguous else call for call in script["calls"]]
+    calls = [
+        _with_predecessor(call, unreached) if call["runId"] in ambiguous else call for call in script["calls"]
+    ]
     if calls == script["calls"]:
         return _Rehearsed(script, forecast)
     script = {**script, "calls": calls}
@@ -160,23 +163,32 @@ def _may_draw_after_failure(script: ScriptData) -> bool:
     )
 
 
-class _Predecessors:
-    """For each step of a script, the last call that has led to it and that the code makes again."""
+def _with_leaders(script: ScriptData) -> ScriptData:
+    """Return a script whose calls name the call whose end has led to them, directly or through timers.
 
-    def __init__(self, script: ScriptData, forecast: Forecast) -> None:
-        calls = {call["seq"]: call for call in script["calls"] if "seq" in call}
-        steps_of_timers: dict[int, int] = {}
-        self._by_step: dict[int | None, str | None] = {}
-        for step in script["steps"]:
-            steps_of_timers |= {timer["seq"]: step["number"] for timer in step["timers"]}
-            seq = step["data"].get("seq")
-            if step["kind"] == Kind.TIMER_FIRED:
-                self._by_step[step["number"]] = self._by_step.get(steps_of_timers.get(seq))
-            elif step["kind"] in ENDS_OF_REQUESTS.values() and (call := calls.get(seq)):
-                is_unreached = call in forecast.unreached
-                run_id = self._by_step.get(call.get("step")) if is_unreached else call["runId"]
-                self._by_step[step["number"]] = run_id
+    A call that this repair does not reach loses its step, and the next repair may need its order.
+    """
+    run_ids = {call["seq"]: call["runId"] for call in script["calls"] if "seq" in call}
+    by_timer: dict[int, str | None] = {}
+    by_step: dict[int | None, str | None] = {}
+    for step in script["steps"]:
+        seq = step["data"].get("seq")
+        if step["kind"] == Kind.TIMER_FIRED:
+            by_step[step["number"]] = by_timer.get(seq)
+        elif step["kind"] in ENDS_OF_REQUESTS.values():
+            by_step[step["number"]] = run_ids.get(seq)
+        by_timer |= {timer["seq"]: by_step.get(step["number"]) for timer in step["timers"]}
 
-    def added_to(self, call: Call) -> Call:
-        run_id = self._by_step.get(call.get("step"))
-        return call | {"follows": run_id} if run_id else call
+    def with_leader(call: Call) -> Call:
+        leader = by_step.get(call.get("step"))
+        return call | {"ledBy": leader} if leader else call
+
+    return {**script, "calls": list(map(with_leader, script["calls"]))}
+
+
+def _with_predecessor(call: Call, unreached: Mapping[str, Call]) -> Call:
+    """Return a call that `follows` the last call that has led to it and that the code makes again."""
+    leader = call.get("ledBy")
+    while leader and leader in unreached:
+        leader = unreached[leader].get("ledBy")
+    return call | {"follows": leader} if leader else call

@@ -8,6 +8,7 @@ A call is the data of its request, and:
 - `result` or `error`, `reason`, `details`, `repeatable`, `seed`, `drawn`, `redraw` and `order`: its outcome,
 - `step`: the step of the script that requested it; without one, `seq` names a pending request of the copy,
 - `after`: the `runId` of the child that it reaches through a handle,
+- `ledBy`: the `runId` of the call whose end has led to its request,
 - `follows`: the `runId` of a call that the code makes before it; see `alignment`,
 - `isMissed`: only in a rehearsal: the previous rehearsal has not reached it; see `alignment`,
 - `failed`: it is a cause, or its failure was still being handled, so it may get other arguments,
